@@ -19,9 +19,10 @@ pub(crate) fn map<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) 
         let clock = Clock::start();
         results.push(work(item));
         if clock.now().0 > SLOW_ITEM_THRESHOLD.0 && count_waits() > waits {
+            // Raise the process-wide limit on helper threads. Only the first call has an effect.
             extend_budget();
-            // Request threads again for each chunk, because other work may briefly hold the shared
-            // helper threads.
+            // `in_parallel` borrows helper threads that the whole process shares. Call it once per
+            // chunk, because threads that are busy now may be free for the next chunk.
             for chunk in items[results.len()..]
                 .chunks(4 * THREADS)
                 .take(CHUNKS_PER_WAIT)
@@ -34,8 +35,8 @@ pub(crate) fn map<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) 
     results
 }
 
-/// Like [`map`], for the argument rows of tasks. The first rows are processed sequentially, so that
-/// a warning that applies to many tasks names the first task.
+/// Like [`map`], where each row holds one task's arguments. The first rows are processed
+/// sequentially, so that a warning that applies to many tasks names the first task.
 pub(crate) fn map_rows<T: Sync, R: Send>(rows: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
     let (first, rest) = rows.split_at(rows.len().min(THREADS));
     let mut results = Vec::from_iter(first.iter().map(&work));
@@ -69,6 +70,6 @@ const CHUNKS_PER_WAIT: usize = 4;
 /// The time in microseconds above which an item counts as slow: about one round trip to a nearby
 /// file server.
 const SLOW_ITEM_THRESHOLD: Span = Span(300);
-/// Maximum number of threads per call. This leaves helper threads free for a transfer in the other
-/// direction.
+/// Maximum number of threads per call. The limit leaves helper threads free, for example for a
+/// download that runs during an upload.
 const THREADS: usize = 8;

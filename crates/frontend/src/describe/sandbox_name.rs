@@ -1,9 +1,10 @@
 //! Chooses the names of input files in the sandbox, the directory in which a task runs.
 //!
-//! A relative path keeps its text: `data/a.txt` is `data/a.txt` in the sandbox, and so is
-//! `./data/a.txt`. A file outside the current directory gets its base name, and the command is
-//! given that name instead of the path. Its relative path works too: the task can open `../a.txt`
-//! as both `a.txt` and `../a.txt`.
+//! A relative path is kept: both `data/a.txt` and `./data/a.txt` become `data/a.txt` in the
+//! sandbox.
+//!
+//! A file outside the current directory, such as `../a.txt`, gets its base name, and the command is
+//! given `a.txt` instead of the path. The task can also still open the file as `../a.txt`.
 
 use muster_proto::{RelPath, os_text};
 

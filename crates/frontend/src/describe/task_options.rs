@@ -92,7 +92,8 @@ pub struct TaskOptions {
     pub priority: i32,
     /// How many times a failed task is retried.
     pub retries: u16,
-    /// The category; the program's name by default.
+    /// The name of a group of similar tasks, whose run times are compared; the program's name by
+    /// default.
     pub category: Option<String>,
     /// The run time after which an attempt is aborted, in percent of the category's mean.
     pub fast_abort_percent: Option<u32>,
@@ -149,7 +150,7 @@ pub enum InvalidOption {
 pub enum TaskHosts {
     /// Workers started by this command, which inherit its environment.
     Own,
-    /// Workers of a running federation.
+    /// Workers that were started independently of this command.
     Others,
 }
 
@@ -236,8 +237,8 @@ impl TaskOptions {
     /// command, the files and a default category. If `in_place` is set, tasks run in that
     /// directory.
     pub fn template(&self, hosts: TaskHosts, in_place: Option<InPlace>) -> Template {
-        // Drop these constraints for workers started by this command, which are already sized to
-        // the job limit and accept every task.
+        // Ignore `--jobs`, `--feature` and `--resource` if this command starts its own workers,
+        // because those workers are already sized for `--jobs` and accept every task.
         let (running_max, features, counted) = match hosts {
             TaskHosts::Own => (None, Vec::new(), Counted::NONE),
             TaskHosts::Others => (self.jobs, self.feature.clone(), self.resource.clone()),
@@ -313,7 +314,8 @@ impl TaskOptions {
         }))
     }
 
-    /// Returns the requirement for an output that is not a pattern.
+    /// Returns whether the task must write a named output (`Required`), or whether it is enough
+    /// that the file exists (`Present`). This does not apply to patterns.
     pub fn output_need(&self) -> OutputNeed {
         if self.allow_unchanged {
             OutputNeed::Present

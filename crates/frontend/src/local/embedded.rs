@@ -68,7 +68,7 @@ pub struct ChildProcesses {
     supervisors: Tasks,
     /// One signal per worker, which kills that worker when notified.
     kill_signals: Vec<Arc<Notify>>,
-    /// The address at which foremen listen, and their ports.
+    /// The address at which foremen listen.
     foreman_ip: IpAddr,
     foreman_ports: Vec<u16>,
 }

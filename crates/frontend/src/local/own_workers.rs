@@ -32,7 +32,7 @@ impl Diagnostic for AllExcluded {
     }
 }
 
-/// Checks that `excluded` names neither this host nor all the workers in `federations`.
+/// Checks that `excluded` names neither this host nor all the workers that the command has started.
 ///
 /// # Errors
 /// Fails if every worker is excluded.

@@ -211,6 +211,7 @@ mod tests {
         let kept_path = kept.path().to_owned();
         drop(kept);
         assert!(kept_path.is_dir());
+        // `starting`, `foreign` and `kept` remain.
         assert_eq!(names(base.path()).len(), 3);
     }
 }

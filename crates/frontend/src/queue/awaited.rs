@@ -13,7 +13,8 @@ use muster_proto::task::{Dependency, TaskBody};
 /// Maps task numbers to ids, with run-length encoding.
 #[derive(Debug, Default)]
 pub(super) struct TaskIdMap {
-    /// Runs of consecutive ids, keyed by their first task number.
+    /// Runs of consecutive ids, keyed by their first task number. For example, if the numbers 1 to
+    /// 3 have the ids 11 to 13, the key 1 maps to `first_id: 11, count: 3`.
     runs: BTreeMap<u64, IdRun>,
 }
 
@@ -154,7 +155,9 @@ mod tests {
             resolve(1, 5),
             Ok(vec![(11, 11), (40, 40), (13, 14), (30, 30)])
         );
+        // A `first` of 0 means that 99 is already an id.
         assert_eq!(resolve(0, 99), Ok(vec![(99, 99)]));
+        // Number 6 was never registered.
         assert_eq!(resolve(4, 7), Err(6));
     }
 }

@@ -61,8 +61,9 @@ impl CheckedOptions {
         program: &str,
     ) -> Result<CheckedOptions, CallError> {
         options.check()?;
-        // Workers identify the user's directory by a marker. Use a persistent marker, because tasks
-        // may still be queued when this process exits.
+        // A worker checks that it sees the user's file system by looking for a *marker* directory
+        // there. The marker must outlive this process, because tasks may still be queued when it
+        // exits.
         let create_marker =
             || DirectoryMarker::create(MarkerLifetime::Queue).map(|(_, settings)| settings);
         let in_place = options.in_place.then(create_marker).transpose()?;
@@ -232,8 +233,8 @@ fn expand_patterns(task: &mut NewTask, excluded: &ExcludedPaths) -> Result<(), C
                 format!("{}: {error}", os_text::display(&text)),
             )
         })?;
-        // Without an explicit name, `input.name` is itself a pattern, so use its wildcard-free
-        // directory.
+        // Without an explicit name, `input.name` is the pattern itself. The matches of `reads/*.fq`
+        // then go into `reads`, the directory before the first wildcard.
         let name_base = PathPattern::new(&input.name).base();
         for (path, relative_path) in matches
             .into_iter()

@@ -25,7 +25,7 @@ use crate::{Client, ClientError, StreamContents};
 pub(super) struct OutcomeReceiver {
     /// The directory for large stdout and stderr contents.
     streams_dir: PathBuf,
-    /// The number and finish time, in milliseconds, of the task that last wrote each path.
+    /// Maps each output path to its last writer, as `(task number, finish time in milliseconds)`.
     last_writers: Mutex<HashMap<PathBuf, (u64, u64)>>,
     /// The paths for which an overwrite warning was already given.
     warned_paths: Mutex<BTreeSet<PathBuf>>,
@@ -43,16 +43,19 @@ impl OutcomeReceiver {
         }
     }
 
-    /// Returns the tasks whose outcomes must not be acknowledged.
+    /// Returns the tasks whose results could not be saved. Their outcomes must not be acknowledged,
+    /// so that the master keeps the results.
     pub(super) fn unsaved(&self) -> MutexGuard<'_, BTreeSet<TaskId>> {
         self.unsaved.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns an error message that says why a result could not be saved and where it is kept.
     ///
-    /// `fallback_dir` is `Some(Some(dir))` if the result was saved to `dir` instead. It is
-    /// `Some(None)` if only the master has the result, and the task is then added to `unsaved`. It
-    /// is `None` if no fallback is known, as for a task outside `muster.map`.
+    /// `fallback_dir` is one of:
+    ///
+    /// - `Some(Some(dir))`: the result was saved to `dir` instead.
+    /// - `Some(None)`: only the master has the result. The task is added to `unsaved`.
+    /// - `None`: no fallback is known, as for a task outside `muster.map`.
     fn note_unsaved(
         &self,
         result: &UnplacedResult,
@@ -264,7 +267,8 @@ impl DownloadedFiles {
 /// Maximum number of paths whose last writer is remembered.
 const LAST_WRITERS_MAX: usize = 100_000;
 
-/// Lists the executable outputs at the site and the archives; see `DownloadedFiles::site_layout`.
+/// Returns the names of the executable outputs that stay at a site, followed by a content reference
+/// for each output archive. See `DownloadedFiles::site_layout`.
 fn site_layout(run_result: &RunResult) -> Vec<String> {
     let executables = run_result
         .outputs

@@ -34,7 +34,7 @@ use crate::{ClientOptions, EmbeddedMaster, MasterUse, ShareDir, issue_user_crede
 pub struct QueueHandle {
     state: Arc<QueueState>,
     inputs: TaskInputs,
-    /// Recently used templates, newest first.
+    /// Recently used *templates* (the settings that several tasks share), newest first.
     templates: Mutex<VecDeque<Arc<Template>>>,
     /// `None` once the queue is closed.
     open: Mutex<Option<OpenQueue>>,
@@ -219,7 +219,8 @@ impl QueueHandle {
         Ok(self.intern_template(&Arc::new(template)))
     }
 
-    /// Rejects a task that excludes all workers of a private queue.
+    /// Rejects a task that excludes all the workers that this queue started, if no other workers
+    /// can connect.
     fn check_own_workers(&self, excluded: &[String]) -> Result<(), CallError> {
         if !self.is_private || excluded.is_empty() {
             return Ok(());
@@ -251,8 +252,9 @@ impl QueueHandle {
         mut task: NewTask,
     ) -> Result<(), CallError> {
         self.check_not_forked()?;
-        // `first == 0` marks a dependency on a task id at the master. All other dependencies are
-        // queue numbers, which must be lower than this task's number.
+        // A dependency is normally a range of this queue's task numbers, which must be lower than
+        // this task's number. The exception is `first == 0`, where `last` is a task id that the
+        // master assigned.
         let mut numbered = task
             .dependencies
             .iter()

@@ -29,8 +29,9 @@ pub(super) struct LegacyKeys {
 
 #[derive(Debug, Default)]
 struct KeyedSubmit {
-    /// The digest, id and state of each earlier task whose result has not been collected. The index
-    /// is the part of the digest that hashes the task's key (see `digest_of`).
+    /// The earlier tasks whose results have not been collected. Maps the hash of a task's key to
+    /// the task's full digest, id and state. The hash is the high bits of the digest (see
+    /// `digest_of`).
     earlier: BTreeMap<u64, (u64, TaskId, KnownState)>,
     next_row: u64,
 }
@@ -69,8 +70,8 @@ impl LegacyKeys {
         else {
             return Ok(EarlierTask::None);
         };
-        // The earlier task is stale if a predecessor has a higher id, because that predecessor was
-        // resubmitted after it.
+        // Ids increase with each submission. If the earlier task has id 5 and its predecessor now
+        // has id 8, the predecessor was submitted again after task 5, so task 5 is stale.
         let is_current = task
             .body
             .dependencies
@@ -84,8 +85,8 @@ impl LegacyKeys {
         })
     }
 
-    /// Returns the template and the `(row, digest)` pairs with which to submit `tasks`, which share
-    /// a template. Returns `None` if they have no keys.
+    /// Returns the template (the settings that `tasks` share) and the `(row, digest)` pairs with
+    /// which to submit `tasks`. Returns `None` if they have no keys.
     pub fn rows_of(&mut self, tasks: &[PendingTask]) -> Option<(Template, Vec<(u64, u64)>)> {
         let digests: Vec<u64> = tasks.iter().map(digest_of).collect::<Option<_>>()?;
         let template = &tasks.first()?.template;
@@ -174,7 +175,8 @@ fn digest_of(task: &PendingTask) -> Option<u64> {
     let options = Template {
         inputs: Vec::new(),
         body_needs: Capabilities::default(),
-        // Ignore the in-place settings, because each process creates its own directory marker.
+        // Ignore the `in_place` settings, because they name a marker directory that each process
+        // creates for itself. Only `is_in_place` is hashed.
         in_place: None,
         software: None,
         ..identity_of(&task.template)

@@ -53,8 +53,8 @@ pub(super) struct WatchedTask {
 /// Reads watched outputs, and remembers how much of each was received.
 #[derive(Debug, Default)]
 pub struct LiveOutputReader {
-    /// The progress of each output of the tasks that were running in the last round, by task
-    /// number.
+    /// How much of each output has been received, by task number. Holds only the tasks that were
+    /// running in the last *round*, the last call of `read_all`.
     running: BTreeMap<u64, Vec<OutputProgress>>,
     /// The last task that was polled, after which the next round continues.
     last_polled: u64,

@@ -1,7 +1,7 @@
 //! Links queue tasks to the calls of Python's `muster.map` that created them.
 //!
-//! Each call (a *map*) has a run record on disk, with one *row* per task. This module adds the
-//! tasks' ids and results to that record.
+//! Each call (a *map*, represented by a `MapRun`) has a record on disk, with one *row* per task.
+//! This module adds the tasks' ids and results to that record.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
@@ -44,7 +44,8 @@ impl MapRows {
         self.lock().clear();
     }
 
-    /// Returns the id of the already submitted task that the map reuses for task `number`, if any.
+    /// A resumed map reuses tasks that an earlier run has submitted. Returns the id of the task
+    /// that is reused for task `number`, if any.
     pub(super) fn adopted_task(&self, number: u64) -> Option<TaskId> {
         self.lock()
             .get(&number)
@@ -158,6 +159,8 @@ impl EndedTask {
                 [0, 1].map(|index| (streams[index].len() as u64) < location.written[index]);
             [files.stdout, files.stderr] = streams.map(StreamContents::Memory);
         }
+        // Pairs of output name and local path. The empty name stands for the task's whole
+        // directory, whose files go to the output directory `planned.place`.
         let destinations = planned
             .renamed_outputs
             .iter()
@@ -169,7 +172,8 @@ impl EndedTask {
             .filter(|_| !start.is_in_place)
             .filter_map(|file| {
                 let path = start.locate(&file.path);
-                // Recover the output's sandbox name from the destination that contains `path`.
+                // Recover the name that the task gave the file. If the output `plots` was
+                // downloaded to `results/1`, then `results/1/a.png` was `plots/a.png`.
                 let name = destinations.clone().find_map(|(name, location)| {
                     Some(
                         Path::new(name)

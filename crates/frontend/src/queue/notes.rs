@@ -27,8 +27,10 @@ struct Notes {
     is_silent: bool,
     /// The unfinished tasks, by queue number.
     open: HashMap<u64, OpenTask>,
-    /// The environment of the last task, which the next task usually shares.
+    /// The environment that the last submitted task expects on its worker. The next task usually
+    /// expects the same, and then shares this `Arc`.
     environment: Arc<ExpectedEnvironment>,
+    /// Whether the warning about files that a task wrote but did not return has been printed.
     has_warned_of_discarded: bool,
     has_warned_of_environment: bool,
     /// The failures since the last summary, and their count.

@@ -49,10 +49,12 @@ pub(super) struct QueueSession<'a> {
     state: &'a QueueState,
     inputs: Arc<Mutex<QueueInputs>>,
     url_inputs: Arc<UrlInputs>,
+    /// Whether the queue has its own master (`Exclusive`), or shares it with other applications.
     master_use: MasterUse,
     /// The master's name for run records. Empty if the queue has its own master.
     master_name: String,
-    /// Whether the master has keyed tasks from before a restart for which nobody waits yet.
+    /// Whether there are *dormant* tasks. These are tasks with keys that the application submitted
+    /// before it was restarted, and has not asked for again.
     has_dormant_tasks: bool,
     receiver: OutcomeReceiver,
     /// Signs the tasks' output directories, so that `muster wait` can deliver their results. Set
@@ -354,8 +356,8 @@ impl QueueSession<'_> {
         if !unsent.awaited.is_empty() {
             return Ok(());
         }
-        // Start a new bulk connection, because the master waits for pending file deletions only
-        // once per connection.
+        // Close the connection for file transfers, so that the next upload opens a new one. The
+        // master waits for pending deletions to free disk space only once per connection.
         self.client.release_files().await;
         let open_tasks_with_inputs = self.find_open(&self.state.tasks_with_inputs()).await?;
         let count = match unsent
@@ -377,7 +379,8 @@ impl QueueSession<'_> {
                 unsent.awaited = open_tasks_with_inputs;
                 return Ok(());
             }
-            // Take just the refused task, which `submit_independent_tasks` then fails.
+            // The master rejects the inputs of the first waiting task. Make it a group of one, so
+            // that `submit_independent_tasks` fails only that task.
             GroupUpload::FirstRefused(_) => 1,
         };
         let group = unsent.take_waiting(count);
@@ -560,7 +563,7 @@ impl QueueSession<'_> {
         send_inputs(&self.client, &files, &self.url_inputs.take_source_urls()).await
     }
 
-    /// Fails the tasks that need one of the `unsent` files, and removes them from the batch.
+    /// Fails the tasks that need a file whose upload failed, and removes them from the batch.
     async fn fail_refused(
         &self,
         batch: &mut Vec<PendingTask>,
@@ -605,9 +608,9 @@ impl QueueSession<'_> {
 
     /// Receives outcomes and downloads their files. Returns only with an error.
     async fn receive_outcomes(&self) -> Result<(), QueueError> {
-        // Dormant tasks are keyed tasks from before the application's restart, for which nobody
-        // waits. Their outcomes are never acknowledged and would block the stream. If there are
-        // any, watch only specific tasks, as on a shared master.
+        // A queue with its own master normally receives the outcomes of all tasks. Nobody would
+        // acknowledge the outcomes of dormant tasks, so they would block that stream. If there are
+        // dormant tasks, watch only specific tasks, as on a shared master.
         let watch_mode = if self.has_dormant_tasks {
             MasterUse::Shared
         } else {

@@ -55,7 +55,7 @@ pub struct QueueState {
     pub(super) notes: super::notes::QueueNotes,
 }
 
-/// A request from the application.
+/// A request from the application. Tasks are given by their numbers.
 #[derive(Debug)]
 pub enum QueueRequest {
     /// Look up a file in site storage.
@@ -151,18 +151,18 @@ struct StateFields {
     earlier_untaken: u64,
     /// The earlier tasks whose outcomes this queue waits for.
     earlier: BTreeMap<TaskId, LoggedSubmission>,
-    /// Earlier tasks with keys, for which the queue does not wait yet. What the application does
-    /// next decides their fate. Waiting for results moves them to `earlier`. Submitting a keyed
-    /// task clears this map instead.
+    /// Earlier tasks with keys, for which the queue does not wait yet. If the restarted application
+    /// first waits for results, these tasks move to `earlier`. If it first submits a task with a
+    /// key, this map is cleared.
     dormant: BTreeMap<TaskId, LoggedSubmission>,
     /// The tasks whose results the application has taken, and whose keys are released on close.
     /// `None` if all keys are to be kept.
     taken: Option<TaskSet>,
     id_map: TaskIdMap,
-    /// The task numbers that got ids since the list was last taken. `None` if no caller collects
-    /// them.
+    /// The number and identity of each task submitted since the last `take_new_ids`. `None` until
+    /// that method is first called.
     new_ids: Option<Vec<(u64, TaskIdentity)>>,
-    /// Tasks whose outcomes the connection does not watch yet.
+    /// Tasks that have ids, but whose outcomes the connection thread has not requested yet.
     unwatched: Vec<TaskRange>,
     /// The async callers that wait for an ended task.
     wakers: Vec<Waker>,
@@ -275,7 +275,8 @@ impl QueueState {
         }
     }
 
-    /// Keeps all keys after the queue closes, because the application has failed.
+    /// Keeps all keys after the queue closes, so that an application that has failed can reuse the
+    /// results when it runs again.
     pub fn keep_keys(&self) {
         self.lock().taken = None;
     }
@@ -331,7 +332,7 @@ impl QueueState {
         for (number, task, destinations) in adopted {
             let open_task = OpenQueueTask {
                 destinations,
-                // A non-zero time marks the task as belonging to this process.
+                // Use the current time, because a time of 0 would mark the task as an earlier task.
                 submitted_ms: wall_ms(),
                 task: Some(task),
                 ..OpenQueueTask::default()

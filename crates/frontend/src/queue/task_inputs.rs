@@ -127,7 +127,8 @@ fn take_archived(inputs: &mut Vec<NewInput>) -> Vec<Vec<ArchiveEntry>> {
     if inputs.len() <= LISTED_FILES_MAX && name_bytes <= LISTED_BYTES_MAX {
         return Vec::new();
     }
-    // Inputs with duplicate names are not archived, so that their contents can be compared.
+    // Two inputs with the same name are not archived, so that `check_names` can compare their
+    // contents. Their name maps to `None`.
     let mut by_name: BTreeMap<Vec<u8>, Option<LocalFile>> = BTreeMap::new();
     let name_bytes = |input: &NewInput| Some(name_of(input).ok()?.as_bytes().into_owned());
     for input in inputs.iter() {
@@ -212,8 +213,8 @@ fn check_names(files: &mut Vec<InputFile>) -> Result<(), CallError> {
     }
 }
 
-/// Returns an input's path relative to the task's directory. Only `InputSource::Named` may start
-/// with `..`.
+/// Returns an input's path relative to the task's directory. Only a file that the command names
+/// (`InputSource::Named`) may have a path that starts with `..`.
 fn name_of(input: &NewInput) -> Result<RelPath, CallError> {
     let is_named = matches!(input.source, InputSource::Named(_));
     let outside_name = is_named

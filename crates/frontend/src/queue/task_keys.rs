@@ -25,7 +25,8 @@ pub(super) struct TaskKeys {
     numbers: BTreeMap<[u8; 16], u64>,
     /// The tasks that have keys.
     keyed: TaskSet,
-    /// The dependencies of each task submitted since the first keyed task.
+    /// The predecessors of each task. Recording starts with the first keyed task, because no task
+    /// before it can depend on a keyed task.
     predecessors: BTreeMap<TaskId, Vec<TaskRange>>,
 }
 
@@ -109,11 +110,12 @@ pub(super) fn work_key(task: &PendingTask) -> Option<WorkKey> {
     })
 }
 
-/// Returns a copy of `template` with its submit set. A submit is a group of tasks at the master,
-/// and all keyed tasks of one category share a submit.
+/// Returns a copy of `template` (the settings that tasks share) that assigns the tasks to a
+/// *submit*, a group of tasks at the master. All keyed tasks of one category share a submit.
 ///
-/// Concurrency and rate limits apply per submit. Tasks with such a limit get one submit per set of
-/// options, so they share the limit with tasks from before the application's restart.
+/// The exception is tasks with a concurrency or rate limit, because these limits apply per submit.
+/// They get one submit per set of options. The same options always give the same submit, so a limit
+/// of 4 jobs also counts the tasks from before the application's restart.
 pub(super) fn in_keyed_submit(template: &Template) -> Template {
     let has_limits = template.running_max.is_some() || template.start_interval.is_some();
     let options = has_limits.then(|| options_of(template));

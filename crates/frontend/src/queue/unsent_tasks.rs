@@ -68,7 +68,8 @@ impl UnsentTasks {
 
 impl GroupedTasks for BTreeMap<u64, PendingTask> {
     fn inputs(&self) -> impl Iterator<Item = impl Iterator<Item = FileRef>> {
-        // Include each task's template files, because the tasks may have different templates.
+        // Count the shared (`template`) files with every task, because these tasks need not all
+        // share the same files.
         self.values().map(|task| {
             task.template
                 .files()

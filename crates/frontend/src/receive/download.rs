@@ -19,7 +19,7 @@ use crate::receive::result_places::{ResultPlaces, UnplacedResult};
 use crate::receive::unpack_results::{Unpacked, UnpackedFile, unpack_results};
 use crate::{Client, ClientError, DownloadTarget, ResultFile, StreamContents};
 
-/// A task's stdout and stderr, and the outputs that arrived in its archive.
+/// A task's stdout and stderr, and those of its outputs that arrived packed into one archive.
 #[derive(Debug, Default)]
 pub struct TaskStreams {
     pub stdout: StreamContents,

@@ -36,10 +36,12 @@ struct FailureGroup {
     /// The normalised error output that all tasks of the group share; see `compared_lines`.
     compared_lines: String,
     tasks: TaskSet,
-    /// A one-line description of the first task. `last_lines` is an excerpt of its output.
+    /// A one-line description of the group's first task.
     headline: String,
+    /// An excerpt of the first task's error output.
     last_lines: String,
-    /// The group's other tasks with their commands. Shown only if the list is complete.
+    /// The group's other tasks with their commands, at most `COMMANDS_SHOWN_MAX`. A larger group
+    /// shows none of them.
     other_commands: Vec<(TaskId, String)>,
 }
 

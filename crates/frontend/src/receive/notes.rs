@@ -71,6 +71,7 @@ pub struct RunNotes {
     killed_processes: Occurrences,
     /// Whether a task has failed for a reason other than a missing program.
     has_failure: bool,
+    /// Whether any task ran in a *sandbox*, a temporary directory with only the uploaded files.
     has_sandboxes: bool,
 }
 
@@ -84,8 +85,8 @@ struct Occurrences {
 }
 
 impl RunNotes {
-    /// Creates an empty set of notes. `related` lists companion files of the inputs that are not
-    /// uploaded.
+    /// Creates an empty set of notes. `related` lists files that belong to an input but are not
+    /// uploaded, such as the index `ref.fa.fai` of `ref.fa`.
     pub fn new(syntax: Syntax, related: RelatedFiles) -> RunNotes {
         RunNotes {
             syntax,

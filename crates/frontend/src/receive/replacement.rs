@@ -2,8 +2,11 @@
 //! files has the rules as a table.
 //!
 //! For example, a rerun may overwrite `out.txt` from an earlier run, but not if the user has edited
-//! the file since submitting. In this module, `source` is the recorded task that wrote the existing
-//! file, and `incoming` is the recorded task whose result has just arrived.
+//! the file since submitting.
+//!
+//! A task is *recorded* if this computer has a record of the command that submitted it. In this
+//! module, `source` is the recorded task that wrote the existing file, and `incoming` is the
+//! recorded task whose result has just arrived.
 
 use muster_proto::TaskId;
 
@@ -43,12 +46,12 @@ pub enum Provenance {
 pub(super) enum ExistingFile {
     /// The current command has just downloaded the file as a result of the given task.
     JustPlaced(TaskId, Option<ResultSource>, Provenance),
-    /// The file is unchanged since a recorded task delivered it.
+    /// The file was downloaded as a result of a recorded task, and has not changed since.
     Delivered {
         source: ResultSource,
         is_since_submit: bool,
     },
-    /// The file matches no recorded delivery.
+    /// The file matches no recorded download.
     Unknown { is_since_submit: bool },
 }
 

@@ -47,12 +47,13 @@ pub type FileTime = (i64, i64);
 struct PlacementState {
     /// The origins of the tasks in the batch that is being downloaded.
     origins: HashMap<TaskId, TaskOrigin>,
-    /// The files that earlier runs delivered, loaded lazily.
+    /// Finds *deliveries*, the recorded downloads of earlier runs. Loaded lazily.
     deliveries: Option<DeliveryFinder>,
     /// The most recently written results.
     recent_results: HashMap<FileKey, WrittenResult>,
-    /// The previous generation of `recent_results`. Results older than both maps are still not
-    /// overwritten, because their change times are later than `started_at`.
+    /// When `recent_results` is full, it replaces this map. A result that drops out of both maps is
+    /// still not overwritten: it was written after `started_at`, so it counts as edited by the
+    /// user.
     older_results: HashMap<FileKey, WrittenResult>,
     /// The files written for each task, until `take_files` removes them.
     files: HashMap<TaskId, Vec<PlacedFile>>,
@@ -65,8 +66,8 @@ pub struct PlacedFile {
     pub path: PathBuf,
     /// The first 64 bits of the file's digest; 0 for a directory.
     pub digest: u64,
-    /// Set if the result was renamed to protect a file that this command did not write. Holds the
-    /// path that was requested.
+    /// The requested path, if the result was renamed to protect a file that this command did not
+    /// write.
     pub wanted: Option<PathBuf>,
 }
 
@@ -91,11 +92,10 @@ const GENERATION_RESULTS_MAX: usize = 100_000;
 pub struct ResultNotes {
     /// Results that were renamed because their name was taken.
     pub renamed: Vec<RenamedResult>,
-    /// The count and the first few paths of the overwritten files. Covers only results of tasks
+    /// How many files were overwritten, and the first few paths. Counts only overwrites by tasks
     /// that were submitted through a library or from another computer.
     pub replaced: (usize, Vec<PathBuf>),
-    /// The count and the first example of the `--output .` results that were moved aside because
-    /// another task returned a file of the same name.
+    /// How many results `set_aside` has moved to another directory, and the first of them.
     pub set_aside: Option<(u64, RenamedResult)>,
     /// Results that could not be written.
     pub unplaced: Vec<UnplacedResult>,
@@ -110,7 +110,6 @@ pub struct ResultNotes {
 #[derive(Clone, Debug)]
 pub struct RenamedResult {
     pub task: TaskId,
-    /// The requested path.
     pub wanted: PathBuf,
     /// The actual path.
     pub path: PathBuf,
@@ -382,8 +381,8 @@ impl PlacementState {
         let is_changed = origin
             .submitted
             .is_some_and(|since| change_time(&stat) > since);
-        // Fast path: an unchanged file is overwritten without reading it, unless a later run
-        // delivered it. Each `?` in this block returns "safe to overwrite".
+        // Fast path: an unchanged file needs protection only if a later run delivered it. If there
+        // is no such delivery, `?` returns `None` (safe to overwrite) without reading the file.
         if !is_changed && !origin.is_interrupted && origin.provenance == Provenance::Here {
             let incoming = origin.recorded?;
             self.deliveries_to(path, incoming.run)
@@ -396,6 +395,7 @@ impl PlacementState {
         }
         // Match deliveries by contents, so that `chmod` or `touch` does not make a file count as
         // edited.
+        // A `first_run` of 0 searches all runs.
         let delivery = self
             .deliveries_to(path, 0)
             .iter()

@@ -70,6 +70,7 @@ pub(super) fn unpack_results(
             target: DownloadTarget {
                 name: target,
                 file: FileRef {
+                    // A placeholder, because entries are not verified individually.
                     digest: Digest([0; 32]),
                     bytes: entry.size(),
                 },

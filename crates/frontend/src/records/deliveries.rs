@@ -38,8 +38,10 @@ impl ResultSource {
 
     /// Returns whether a file from `next` may overwrite a file from this task.
     ///
-    /// Overwriting is allowed in two cases. First, this task failed, and `next` is its retry or
-    /// belongs to a later run. Second, `next` is the same task, which a restored master ran again.
+    /// Overwriting is allowed in two cases:
+    ///
+    /// - This task failed, and `next` is its retry or belongs to a later run.
+    /// - `next` is the same task, which ran again because the master was restored from a backup.
     pub fn may_be_overwritten_by(self, next: ResultSource) -> bool {
         if (self.run, self.number) != (next.run, next.number) {
             return !self.has_succeeded && self.run < next.run;

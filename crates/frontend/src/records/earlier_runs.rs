@@ -53,12 +53,13 @@ pub struct EarlierRun {
     pub ended_ms: u64,
     /// The changes to the directory during each submit, keyed by `read_at`.
     pub changes: BTreeMap<Option<FileTime>, DirectoryChanges>,
-    /// The submits after which the directory still has to be scanned for changes. Maps `read_at` to
-    /// the time at which the last task ended.
+    /// The submits whose `changes` are still unknown, because the directory has not been scanned
+    /// since their tasks ended. Maps `read_at` to the time at which the last task ended.
     pub unscanned: BTreeMap<Option<FileTime>, u64>,
     /// The files that all tasks of a submit share, keyed by `read_at`.
     pub shared: HashMap<Option<FileTime>, FileSet>,
-    /// See [`RunEntry::Undeclared`].
+    /// The files that were modified while `--in-place` tasks without declared outputs ran. Only
+    /// release 0.5 recorded them.
     pub undeclared: Vec<String>,
 }
 
@@ -112,7 +113,8 @@ struct ReplayState {
     planned: HashMap<(u64, Option<FileTime>), Arc<PlannedTask>>,
     /// The identities of the tasks, in the order of their submits.
     order: Vec<u64>,
-    /// The id of the first task that ended under each task number.
+    /// Maps each task number to the id of the original task. A retry keeps the number but gets a
+    /// new id.
     first_ends: HashMap<u64, TaskId>,
     /// The shared files of an earlier run of the same command that was killed.
     before_kill: Option<InputsByPath>,
@@ -121,6 +123,7 @@ struct ReplayState {
 impl EarlierRun {
     /// Adds the submit or retry `read_at` to `unscanned`, if it needs a scan of the directory.
     fn expect_scan(&mut self, read_at: Option<FileTime>) {
+        // Version 0 is the record format up to release 0.5.
         if self.start.version > 0
             && self
                 .shared
@@ -168,9 +171,10 @@ impl EarlierRuns {
         });
         let mut replay = ReplayState::default();
         record.read_entries(&mut |entry| self.add_entry(run, entry, &mut replay))?;
-        // A killed command could not record which tasks its local workers had started. Assume that
-        // each worker slot had started one unfinished task, in submission order. Invalidate the
-        // earlier outcomes of these tasks.
+        // A task that was started again may have overwritten its earlier outputs, so its earlier
+        // outcome is no longer valid. A killed command could not record which tasks its local
+        // workers had started. With 4 worker slots, assume that the first 4 unfinished tasks had
+        // started.
         let is_open = |identity: &&u64| self.tasks[*identity].open.is_some();
         let started = replay
             .order
@@ -234,6 +238,7 @@ impl EarlierRuns {
             }
             RunEntry::Touched(mut files) => {
                 self.mark_leftovers(&mut files, replay.before_kill.as_ref());
+                // All tasks share these files, so there is no identity or task id.
                 self.add_writes(run, None, [TaskId(0); 2], &files);
             }
             RunEntry::Task(end) => self.add_outcome(run, end, replay),
@@ -261,8 +266,8 @@ impl EarlierRuns {
             .get_mut(&planned.identity)
             .filter(|_| planned.identity != end.identity)
         {
-            // The identity changed because the result went to another directory, so the planned
-            // task is no longer open.
+            // The result went to another directory than planned, which gives the task another
+            // identity. Stop waiting for a result under the planned identity.
             task.open = None;
         }
         let task = self.tasks.entry(end.identity).or_default();
@@ -282,6 +287,8 @@ impl EarlierRuns {
                 .extend(shared.iter().flat_map(|shared| shared.inputs.clone()));
             Some(InputsByPath::of(&files))
         });
+        // An earlier entry of this run still had outputs to write (`kept`). Carry over the files
+        // that it did write.
         if let Some((first_delivery, _)) = task
             .end
             .take()
@@ -309,9 +316,9 @@ impl EarlierRuns {
         task.end = (!end.is_cancelled).then_some((end, Submitted { run, planned }));
     }
 
-    /// Reclassifies files that a killed attempt left behind. A file that is not among that
-    /// attempt's inputs (`inputs_before_kill`) was created by the task, so it is a result and not
-    /// an input.
+    /// Marks the files that a killed attempt left behind as results. For example, an attempt
+    /// creates `out.txt` and is killed. The next run finds `out.txt` and takes it for an input. The
+    /// file is missing from `inputs_before_kill`, which shows that the task created it.
     fn mark_leftovers(&self, files: &mut [TouchedFile], inputs_before_kill: Option<&InputsByPath>) {
         for file in files {
             if inputs_before_kill.is_some_and(|inputs_before_kill| {

@@ -72,9 +72,10 @@ fn find_suspect_outputs(
         .take(RUNS_MAX)
     {
         let mut record = record?;
-        // Skip an earlier run of the same command if the command writes to the whole directory.
-        // Also skip a run that depends on the new command: the new command does not read that run's
-        // outputs, even if they are in an input directory.
+        // Skip two kinds of runs. The first is an earlier run of this same command, if the command
+        // writes to the whole directory. The second is a later step of a pipeline: if `plot`
+        // depends on `simulate`, a new `simulate` does not read the outputs of `plot`, even if they
+        // are in one of its input directories.
         let is_own_earlier_run = record.start.command == start.command
             && (start.is_in_place
                 || start
@@ -129,8 +130,8 @@ fn read_run(record: &mut RunRecord) -> Result<(Vec<SuspectOutput>, Vec<SuspectOu
             let outputs = declared_outputs.remove(&task.number).unwrap_or_default();
             if task.failure.is_some() {
                 let returned = task.delivered.into_iter().take(task.delivered_bytes.len());
-                // For a renamed result such as `result.t7`, flag the older file `result`, which is
-                // what later commands read.
+                // If `result` already existed, the output of the failed task 7 may have been saved
+                // as `result.t7`. Flag the outdated `result`, which is what later commands read.
                 let suffix = format!(".{}", task.task);
                 let names = returned
                     .map(|(name, _)| name.strip_suffix(&suffix).unwrap_or(&name).to_owned());

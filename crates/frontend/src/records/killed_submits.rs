@@ -20,8 +20,9 @@ use crate::Client;
 pub async fn complete_index(client: &Client) -> Result<SubmittedTasks, CommandError> {
     let mut index = SubmittedTasks::read(client.numbering().await?.master)?;
     let (state, mut seen_keys) = (dirs::state()?, BTreeSet::new());
-    // Go from newest to oldest. A resumed command may reuse the key that identifies an earlier
-    // submit at the master. Unrecorded tasks then belong to the newest command with that key.
+    // The master identifies a submit by a *key*, and a resumed command may reuse an earlier
+    // command's key. Unrecorded tasks belong to the newest command with their key, so go from
+    // newest to oldest and handle each key once.
     for command in index.commands.iter().rev() {
         if let Some((key, run)) = command.key.zip(command.run)
             && seen_keys.insert(key)
@@ -29,7 +30,8 @@ pub async fn complete_index(client: &Client) -> Result<SubmittedTasks, CommandEr
             && RunRecord::open(&state, run)?.is_some_and(|record| !record.is_running)
             && let Some(submit) = client.submit_by_key(key).await?
         {
-            // Pair each task id with its number in the run. Rows count from 0, and numbers from 1.
+            // Pair each task id with its position in the command's argument list. The master counts
+            // positions (`row`) from 0, and the local record counts them from 1.
             let numbered_tasks = submit
                 .runs
                 .iter()

@@ -72,7 +72,8 @@ impl LastSubmit {
     /// position of its first task in the argument list.
     pub(crate) fn select(&mut self, selection: &mut [(u64, TaskRange)]) {
         selection.sort();
-        // A range is `(first id, last id)`. Merge neighbouring ranges whose ids are consecutive.
+        // A range is `(first id, last id)`. Merge consecutive ranges, so that `(1, 3)` and `(4, 6)`
+        // become `(1, 6)`.
         let adjacent_ranges =
             selection.chunk_by(|(_, previous), (_, next)| previous.1.0 + 1 == next.0.0);
         self.ranges = adjacent_ranges
@@ -80,7 +81,8 @@ impl LastSubmit {
             .collect();
     }
 
-    /// Appends this entry to the master's index, which is shared by all names for that master.
+    /// Appends this entry to the local index of the tasks submitted to this master. There is one
+    /// index per master, whatever name was used to address it.
     ///
     /// # Errors
     /// Fails if the state directory cannot be written.

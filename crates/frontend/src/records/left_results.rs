@@ -29,7 +29,8 @@ use crate::records::dirs;
 pub struct UndeliveredResults {
     results: Vec<(Argv, Arc<RunResult>)>,
     stores: Vec<ContentStore>,
-    /// The `DIRECT_DIR` of each killed run.
+    /// For each killed run, the directory in which its local workers left *direct* outputs, which
+    /// they hand straight to the command.
     direct_dirs: Vec<PathBuf>,
     /// Locks that keep other commands from removing the files.
     _locks: Vec<DirLock>,
@@ -104,8 +105,8 @@ impl UndeliveredResults {
                 .filter_map(|number| ensemble.place_of(*number))
             {
                 let command = ensemble.command_of(position);
-                // Skip tasks whose arguments were renamed for the sandbox, because files from
-                // different directories may get the same name.
+                // Results are matched by command line, so skip tasks whose file arguments were
+                // renamed. For example, `wc /a/x` and `wc /b/x` both run as `wc x`.
                 if command == ensemble.given_command_of(position)
                     && let Ok(argv) = Argv::new(&command)
                 {

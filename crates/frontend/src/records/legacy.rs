@@ -35,13 +35,16 @@ use crate::receive::result_places::FileTime;
 pub(crate) use killed_run::find_open_tasks;
 pub(crate) use versions::{OldVersions, upgrade_task_entry};
 
-/// Converts a master's legacy task list to index entries.
+/// Reads the old list of the tasks that were submitted to `master`, and converts it to entries of
+/// the current index.
 pub(super) fn index_entries(master: MasterId) -> Result<Vec<IndexEntry>, CommandError> {
     let (dir, mut entries) = (
         path_of("submitted", &format!("{:016x}", master.0))?,
         Vec::new(),
     );
     lines::read(&dir.join("tasks.jsonl"), 0, &mut |line: Value| {
+        // A *part* is a range of submitted tasks. Its `output_dirs` are either `listed` in another
+        // file, one per task, or `common` to all its tasks.
         let dirs = line["part"]["output_dirs"].clone();
         match (serde_json::from_value(line), dirs["listed"].as_str()) {
             (Ok(IndexEntry::Part(part)), Some(file)) => {
@@ -123,6 +126,7 @@ pub(super) fn last_wait(master: MasterId, name: &str) -> Option<(u8, bool)> {
 }
 
 /// Returns the recorded submits that the master `name` still has, and the tasks that were retried.
+/// `numbering` describes the task ids that the master has issued.
 pub fn submits(name: &str, numbering: &Numbering) -> (Vec<RememberedSubmit>, BTreeSet<TaskId>) {
     #[derive(Deserialize)]
     #[serde(rename_all = "snake_case")]

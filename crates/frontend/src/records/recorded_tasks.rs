@@ -121,7 +121,7 @@ impl RecordedTasks {
 
     /// Returns `tasks` and their ancestors, earliest run first. Tasks without a record are omitted.
     ///
-    /// An ancestor is a task that the run of one of `tasks` depends on, directly or indirectly. If
+    /// The ancestors are all tasks on which the runs of `tasks` depend, directly or indirectly. If
     /// an ancestor was retried, its latest retry is returned instead.
     ///
     /// # Errors
@@ -312,8 +312,9 @@ impl RecordedRun {
                 None => self.planned.insert(task.number, task),
             }),
             RunEntry::Task(task) => {
-                // Drop earlier outcomes of this task. Each retry of a local run has a new master
-                // whose ids start over, so the ids do not show which outcome is the latest.
+                // `last_end` takes the outcome with the highest id as the latest. That fails for a
+                // run that started its own master, because each retry starts a new master whose ids
+                // start over. For such a run, drop the task's earlier outcomes.
                 if self.start.master.is_empty() && self.start.has_fingerprints {
                     let earlier = (task.number, TaskId(0))..=(task.number, TaskId(u64::MAX));
                     self.ended.extract_if(earlier, |_, _| true).for_each(drop);

@@ -28,8 +28,8 @@ pub struct RememberedSubmit {
     pub directory: String,
     /// The arguments of `muster submit`.
     pub arguments: Vec<String>,
-    /// Maps tasks to argument rows; a row holds the arguments of one task. Each entry covers
-    /// consecutive tasks as `(first task, first row, count)`.
+    /// Maps tasks to argument rows; a row holds the arguments of one task. Each entry is `(first
+    /// task id, first row, count)`, so `(10, 0, 3)` means that tasks 10 to 12 have the rows 0 to 2.
     pub(super) runs: Vec<(u64, u64, u64)>,
     /// The submit's last task, used to detect a master that was restored from an older state and
     /// lacks the task. `None` if an older release submitted the task.
@@ -38,7 +38,7 @@ pub struct RememberedSubmit {
     /// `None` if an older release made the submit.
     #[serde(default)]
     pub context: Option<SubmitContext>,
-    /// The submit key, if the master stores the submit.
+    /// The id under which the master stores the submit, if it does.
     #[serde(skip)]
     pub key: Option<SubmitKey>,
     /// The digest of the argument rows, if they came from a file and the master stores the submit.

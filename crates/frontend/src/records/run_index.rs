@@ -111,7 +111,8 @@ pub(super) fn reaches_outside(entry: &RunEntry) -> bool {
         .any(|path| path.starts_with('/'))
 }
 
-/// Indexes the runs that are newer than the high-water mark in the file `complete`.
+/// Indexes the runs after the *high-water mark*, the run number up to which the index is complete.
+/// The mark is stored in the file `complete`.
 fn catch_up(state: &Path) -> Result<(), FileError> {
     let mark_path = index_dir(state).join("complete");
     let last_indexed = fs::read_to_string(&mark_path)
@@ -133,8 +134,8 @@ fn catch_up(state: &Path) -> Result<(), FileError> {
             add(state, &record.start.directory, run)?;
         }
     }
-    // Keep the mark below the newest run. That record may still be discarded, and an earlier
-    // release would then reuse its number.
+    // Keep the mark below the newest run, whose record may still be discarded. An earlier release
+    // would then reuse that run number without indexing it, and the mark must not hide the new run.
     let [.., second_newest, _] = new_runs[..] else {
         return Ok(());
     };
@@ -172,6 +173,7 @@ mod tests {
     fn the_index_finds_the_runs_of_a_directory_and_is_rebuilt() {
         let state = tempfile::tempdir().unwrap();
         let state = state.path();
+        // These become runs 1 to 5. Run 4 writes its result outside its own directory.
         for (directory, result) in [
             ("/a", "x"),
             ("/b", "x"),

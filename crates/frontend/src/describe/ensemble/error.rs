@@ -20,7 +20,8 @@ pub enum EnsembleError {
     /// An option has an invalid value.
     #[error(transparent)]
     Option(#[from] InvalidOption),
-    /// A resource or time option expands to an invalid value for one row of arguments.
+    /// A resource or time option expands to an invalid value for one *row*, the arguments of one
+    /// task.
     #[error("row {number} ({arguments}): {option} cannot be {value:?}: {reason}")]
     RowValue {
         /// The task's number.

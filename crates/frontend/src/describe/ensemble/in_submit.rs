@@ -38,13 +38,12 @@ impl Ensemble {
         }
     }
 
-    /// Returns a digest of the options and variables that all tasks share.
+    /// Returns a digest of the options and environment variables that all tasks share.
     pub(crate) fn options_digest(&self) -> u64 {
         TaskDigests::of(&self.settings).digest(&TaskBody::default())
     }
 
-    /// Returns a digest of the variables and of the options that cannot be changed after
-    /// submission.
+    /// Like `options_digest`, but ignores the options that can be changed after submission.
     pub(crate) fn fixed_options_digest(&self) -> u64 {
         TaskDigests::of(&self.settings.without_changeable_options()).digest(&TaskBody::default())
     }
@@ -80,6 +79,7 @@ impl Ensemble {
 /// Computes digests of task descriptions, including the contents of the input files.
 #[derive(Debug)]
 pub struct TaskDigests<'a> {
+    /// The settings that the tasks have in common, such as the environment and shared inputs.
     template: &'a Template,
     /// The hash state after the template's fields. Each task's digest continues from a copy.
     shared: blake3::Hasher,
@@ -168,8 +168,9 @@ fn input_digests<'a>(
         .collect()
 }
 
-/// Returns whether a variable differs between login sessions. Digests ignore these, because
-/// `--in-place` tasks inherit the whole environment.
+/// Returns whether an environment variable differs between login sessions, as `SSH_TTY` does.
+/// Digests ignore these variables. An `--in-place` task inherits the whole environment, so its
+/// digest would otherwise change with every login.
 pub(crate) fn is_session_variable(name: &str) -> bool {
     const NAMES: &str = "_ SHLVL OLDPWD DISPLAY STY KRB5CCNAME GPG_TTY GPG_AGENT_INFO INVOCATION_ID JOURNAL_STREAM SYSTEMD_EXEC_PID \
         MANAGERPID SESSION_MANAGER XAUTHORITY WAYLAND_DISPLAY COLORTERM COLUMNS LINES LS_COLORS MOTD_SHOWN SECURITYSESSIONID";

@@ -96,8 +96,9 @@ impl InputOption {
         path.has_placeholders() || name.as_ref().is_some_and(PlaceholderText::has_placeholders)
     }
 
-    /// Returns the input as if the command had named it. Returns `None` unless it is a plain
-    /// `--input` path or glob without `=NAME`.
+    /// Converts `--input data.txt` to the command argument `data.txt`, so that callers can treat
+    /// both ways of naming a file alike. Returns `None` unless the option is a plain `--input` path
+    /// or glob without `=NAME`.
     pub(super) fn as_word(&self, row: &Row) -> Option<CommandWord> {
         let only_split = Some(&self.splits[0])
             .filter(|split| split.kind == InputOptionKind::Path && self.splits.len() == 1)?;
@@ -113,8 +114,8 @@ impl InputOption {
         shortest.file_path(row)
     }
 
-    /// Returns whether this input comes only from tasks that this task depends on. That is the case
-    /// if no local file matches the input, but one of the outputs in `predecessor_files` does.
+    /// Returns whether no local file matches this input, but one of `predecessor_files` does.
+    /// `predecessor_files` are outputs of the earlier tasks on which this task depends.
     pub(super) fn is_only_from_predecessors(
         &self,
         row: &Row,

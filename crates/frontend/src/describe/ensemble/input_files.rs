@@ -25,7 +25,8 @@ use crate::records::dirs;
 #[derive(Debug, Default)]
 pub struct InputFiles {
     hash_cache: DiskHashCache,
-    /// Digests that were just computed for change detection, reused to avoid hashing twice.
+    /// Digests that were just computed to find out which inputs changed since an earlier run. They
+    /// are reused here to avoid hashing the files twice.
     pub(crate) just_hashed: crate::records::fingerprint::HashedFiles,
     hashed: BTreeMap<PathBuf, HashedFile>,
     /// Cache of packed directories, so that each is read once however many tasks name it.
@@ -42,9 +43,10 @@ pub struct InputFiles {
     finder: Option<DataFinder>,
     /// Cache of the files found in site storage.
     site_files: BTreeMap<String, (FileRef, InputKind)>,
-    /// The entries of `site_files` that the ensemble has not recorded yet.
+    /// The path and digest of each recent addition to `site_files`, until the caller takes them.
     pub(super) new_site_files: Vec<(String, Digest)>,
-    /// Archives, pieces and copies, kept until they are sent.
+    /// The temporary directory that holds archives, `--piece` byte ranges and snapshots until they
+    /// are sent.
     generated: GeneratedFiles,
 }
 

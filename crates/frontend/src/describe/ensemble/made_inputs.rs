@@ -99,8 +99,8 @@ impl Ensemble {
         })
     }
 
-    /// Stops waiting for `tasks` to succeed. Used when these predecessors have been run again under
-    /// new numbers, and the results are already downloaded.
+    /// Stops waiting for `tasks` to succeed. For example, predecessor 3 failed and was run again as
+    /// task 9, whose results are already downloaded, so there is no need to wait for task 3.
     pub fn skip_predecessors(&mut self, tasks: TaskSet) {
         self.skipped_predecessors = tasks;
     }
@@ -206,6 +206,7 @@ mod tests {
 
     #[test]
     fn input_names_conflict_except_inside_a_given_directory() {
+        // Each of `outputs` is a predecessor's task id and the name of its output.
         let conflict = |outputs: &[(u64, &str)], input_names: &[&str]| {
             let path = |text: &str| RelPath::new(text).unwrap();
             let outputs = outputs.iter().map(|(task, name)| Dependency {

@@ -1,5 +1,6 @@
-//! Converts a call of Python's `muster.map` to an `EnsembleSpec`, so that it is resumed and retried
-//! exactly like a `muster run` command. The `MapSpec` is stored in the run's record.
+//! Converts a call of Python's `muster.map` to an `EnsembleSpec`, the description of one command's
+//! tasks, so that it is resumed and retried exactly like a `muster run` command. The `MapSpec` is
+//! saved on the user's computer for that purpose.
 
 use std::sync::Arc;
 
@@ -22,7 +23,8 @@ pub struct MapSpec {
     pub names: Vec<String>,
     /// Formatted placeholders, such as `t:.2f`.
     pub formats: Vec<String>,
-    /// For each task, the values of the parameters and then the values of the formats.
+    /// One row per task: a value for each of `names`, then a value for each of `formats`. With the
+    /// name `t` and the format `t:.2f`, a row could be `["0.5", "0.50"]`.
     pub rows: Vec<Vec<String>>,
     /// The options, including the files and the output directory.
     pub options: TaskOptions,

@@ -10,8 +10,8 @@ use crate::describe::arguments::{
 };
 use crate::describe::sandbox_path::is_current_dir;
 
-/// Returns the environment variables whose values contain placeholders or, if `has_placeholders` is
-/// false, the others.
+/// Returns the environment variables with placeholders in their values if `has_placeholders` is
+/// true, and the variables without placeholders if it is false.
 pub(super) fn parse_variables(
     spec: &EnsembleSpec,
     sources: &ArgumentSources,
@@ -107,6 +107,7 @@ pub(super) fn output_options(spec: &EnsembleSpec, sources: &ArgumentSources) -> 
     outputs.collect()
 }
 
+/// Returns `[output name, destination]` for each `--output-to` option.
 pub(super) fn destination_options(
     spec: &EnsembleSpec,
     sources: &ArgumentSources,

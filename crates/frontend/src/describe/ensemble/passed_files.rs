@@ -34,7 +34,8 @@ use crate::records::recorded_tasks::{RecordedTasks, TaskInRun};
 pub(super) struct PassedFiles {
     /// The outputs of the predecessors that all tasks share.
     common: OutputIndex,
-    /// The outputs of each `--after-each` predecessor.
+    /// The outputs of each `--after-each` predecessor. With that option, the nth new task depends
+    /// only on the nth predecessor.
     per_task: BTreeMap<TaskId, OutputIndex>,
     /// The task in `per_task` that writes each path; `None` if several tasks do.
     writers: HashMap<String, Option<TaskId>>,
@@ -49,11 +50,13 @@ pub(super) struct PassedFiles {
 /// Outputs, by the paths under which a command may name them.
 #[derive(Debug, Default)]
 struct OutputIndex {
-    /// Outputs by destination path, relative to the current directory.
+    /// Outputs by the path to which they will be downloaded, relative to the current directory.
     by_destination: BTreeMap<String, Output>,
-    /// Outputs by sandbox name; `None` for a name that several tasks declare.
+    /// Outputs by their name in the task's own directory, its *sandbox*. The value is `None` if
+    /// several tasks declare the name.
     by_name: BTreeMap<String, Option<Output>>,
-    /// The tasks that declare each pattern, keyed by directory prefix and pattern.
+    /// The tasks that declare each output pattern. For `--output-dir out --output '*.bam'`, the
+    /// keys are `("out/", "*.bam")` and `("", "*.bam")`.
     patterns: BTreeMap<(String, String), Vec<TaskId>>,
 }
 
@@ -210,7 +213,8 @@ impl Ensemble {
         })
     }
 
-    /// Returns the passed files of the task for `row`.
+    /// Returns the passed files of the task whose arguments are `row`. `sandbox_row` holds the same
+    /// arguments, with file paths as they appear in the sandbox.
     pub(super) fn row_passed_files(
         &self,
         row: &Row,
@@ -233,8 +237,9 @@ impl Ensemble {
                 .chain(self.command_pattern.shared_words())
                 .collect()
         };
-        // With `--after-each`, the two steps may have different argument lists. A file may then be
-        // written by another task's predecessor, so search those predecessors too.
+        // With `--after-each`, the two steps may have different argument lists. New task 1 may then
+        // name a file that predecessor 2 writes, so also search every predecessor that writes a
+        // named file.
         let command_words = if passed.writers.is_empty() {
             Vec::new()
         } else {
@@ -293,8 +298,8 @@ impl Ensemble {
         }
         let mut outputs_by_path: BTreeMap<String, Output> = BTreeMap::new();
         for word in words().iter().filter(|word| !word.is_overwritten) {
-            // Iterate in reverse, so that the first index, the task's own predecessor, takes
-            // precedence.
+            // Later matches overwrite earlier ones. Iterate in reverse, so that the first index
+            // (the task's own predecessor) wins.
             for index in indexes.iter().rev() {
                 if let Some(wildcard) = &word.pattern {
                     outputs_by_path.extend(index.matching(wildcard.trim_start_matches("./")));

@@ -144,7 +144,8 @@ impl Ensemble {
         });
     }
 
-    /// Returns the files that all tasks share: those that the command names without placeholders.
+    /// Returns the files that the command names without placeholders, and that all tasks therefore
+    /// share.
     pub(super) fn find_shared_files(&self, command: &CommandPattern) -> Vec<NamedFile> {
         let first = self.sources.row(0).unwrap_or_else(Row::empty);
         let declarations = Declarations {
@@ -247,7 +248,7 @@ impl Ensemble {
         )
     }
 
-    /// Iterates over the first rows, including rows that a resumed run skips.
+    /// Iterates over the first `CHECKED_ROWS_MAX` rows, including rows that a resumed run skips.
     pub(super) fn first_rows(&self) -> impl Iterator<Item = Row> {
         (1..=super::CHECKED_ROWS_MAX).map_while(|number| self.sources.row_of(number))
     }

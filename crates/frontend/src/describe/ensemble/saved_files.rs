@@ -4,8 +4,8 @@
 //! A retry gets all of the saved files or none, because a checkpoint that does not match the
 //! outputs gives a wrong result.
 //!
-//! A `Delivery` records the download of one file. Its `sibling_files` field lists the path and digest of
-//! each saved file of the same task.
+//! A `Delivery` records the download of one file. Its `sibling_files` field lists the path and
+//! digest of each saved file of the same task. Directories are listed with the digest 0.
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -68,8 +68,9 @@ impl Ensemble {
                 .sibling_files
                 .iter()
                 .filter(|(_, digest)| *digest != 0);
-            // A saved file is downloaded under another name, such as `out.t7`, if an older,
-            // complete result already has its name. Such a renamed file makes the set unusable.
+            // If a complete result `out` already exists, the partial `out` of task 7 is downloaded
+            // as `out.t7`. The local `out` then does not match the checkpoint, so the set is
+            // unusable.
             let is_renamed =
                 |path: &Path| path.extension() == Some(saved.source.task.to_string().as_ref());
             if files

@@ -34,9 +34,10 @@ pub struct EnsembleSpec {
     pub each_line: Option<String>,
     /// A table whose rows each become a task.
     pub from_csv: Option<String>,
-    /// Other strings with placeholders, such as the output directory.
+    /// The output directory, followed by any other paths to which results are written.
     pub filled_texts: Vec<String>,
-    /// Resource and time options whose values are expanded for each row. They override `settings`.
+    /// Resource and time options whose values differ per task, as in `--cores {threads}`. They
+    /// override `settings`.
     pub row_options: Vec<(RowOption, String)>,
     /// The task options. The ensemble takes the files, the shell and the category from them.
     pub options: TaskOptions,
@@ -55,6 +56,7 @@ pub struct EnsembleSpec {
 impl EnsembleSpec {
     /// Iterates over the files from which arguments are read.
     pub(crate) fn argument_files(&self) -> impl Iterator<Item = &String> {
+        // `:::` is followed by literal arguments, and `::::` by files that list arguments.
         let sources = self.command.chunk_by(|_, word| !word.starts_with(":::"));
         let lists = sources
             .filter(|source| source[0].starts_with("::::"))

@@ -25,13 +25,15 @@ use crate::records::recorded_tasks::{RecordedTasks, TaskInRun};
 use crate::records::run_record::EarlierSteps;
 use crate::{Client, FileError, TaskRange};
 
-/// The recorded tasks that an ensemble depends on, directly or through other steps.
+/// The earlier tasks on which the new tasks depend, directly or through other steps. Only tasks in
+/// this computer's run records are included.
 #[derive(Debug, Default)]
 pub(super) struct StepGraph {
     tasks: BTreeMap<TaskId, StepTask>,
     summary: EarlierSteps,
     /// Whether any task has *pending* outputs, which have not been downloaded yet.
     has_pending_outputs: bool,
+    /// Whether a task with `--output .` has pending outputs.
     has_pending_directory: bool,
     /// Whether the master's release supports overlays.
     supports_overlays: bool,
@@ -158,8 +160,8 @@ impl StepTask {
             name.to_owned()
         };
         let path = join(&self.output_dir, &fixed_part);
-        // Either the output lies inside `directory`, or it starts above `directory` and may include
-        // subdirectories.
+        // For the directory `a/b`, the output `a/b/x` lies inside it. The outputs `a` and `a/**`
+        // start above it, but may descend into it.
         let may_descend =
             !is_pattern(name) || name.contains("**") || name.contains('/') || name.ends_with('*');
         strip_directory(&path, directory).is_some()

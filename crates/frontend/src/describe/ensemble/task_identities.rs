@@ -16,23 +16,23 @@ use crate::describe::arguments::{PlaceholderText, Row};
 use crate::describe::sandbox_path::local_path;
 use crate::describe::task_options::{PassedVariables, select_variables};
 
-/// Computes the identities of an ensemble's tasks.
+/// Computes the identities of the tasks of one command, an *ensemble*.
 #[derive(Debug)]
 pub struct TaskIdentities {
     variables: Vec<(String, PlaceholderText)>,
     /// The destinations of output files, standard output and standard error.
     result_paths: Vec<PlaceholderText>,
     current_dir: PathBuf,
-    /// The identities computed so far, in task order. Duplicate tasks are distinguished by their
-    /// order.
+    /// The identities computed so far, in task order. Identical tasks with the digest `d` get the
+    /// identities `d`, `d + 1`, and so on.
     identities: Vec<u64>,
     /// How many tasks so far have had each digest.
     duplicate_counts: HashMap<u64, u32>,
 }
 
 impl TaskIdentities {
-    /// The highest task number whose identity survives a reordering of the arguments. The identity
-    /// of a later task includes its number.
+    /// Tasks up to this number keep their identity if the user reorders the arguments. Later tasks
+    /// do not, because their identity includes their number.
     pub const REORDERABLE_TASKS_MAX: u64 = 1_000_000;
 
     /// Prepares to compute identities. `spec.filled_texts` holds the output directory, followed by

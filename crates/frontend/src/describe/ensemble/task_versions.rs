@@ -4,6 +4,7 @@
 //! This covers uploaded files, and also files that are used *in place* (without a copy). A file is
 //! used in place if its path is absolute, or if the task runs in the user's directory.
 //!
+//! A *row* is the arguments of one task, and a *position* is the task's index, counted from 0.
 //! Throughout this file, a `position` or `row` of `None` selects the files that all tasks share.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -142,6 +143,7 @@ impl TaskVersions {
             if !local_path(&word).exists() {
                 set.named.push(self.start.recorded_text(&word));
             } else if !self.encloses_work_dirs(&word) {
+                // Used in place, and not declared with `--input`.
                 add(word.clone(), &word, true, false);
             }
         }
@@ -156,6 +158,7 @@ impl TaskVersions {
             .filter(|option| option.has_placeholders() == position.is_some())
         {
             for PlannedInput { source, .. } in option.plan(row_or_empty, row_or_empty) {
+                // Used in place, and declared with `--input`.
                 add(source.clone(), &source, true, true);
             }
         }

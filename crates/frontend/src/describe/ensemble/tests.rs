@@ -1,4 +1,5 @@
-//! Tests for building an ensemble, the set of tasks that one command describes.
+//! Tests for building an ensemble, the set of tasks that one command describes. Its *template*
+//! holds the settings and inputs that all tasks share.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -49,6 +50,7 @@ fn is_executable(input: &InputFile) -> bool {
 
 #[test]
 fn paths_inside_the_current_directory_are_not_renamed() {
+    // The path as typed, the argument that the command gets, and the name in the task's directory.
     for (path, word, name) in [
         ("a", "a", "a"),
         ("d/a b.txt", "d/a b.txt", "d/a b.txt"),
@@ -164,6 +166,7 @@ fn files_with_the_same_base_name_do_not_collide() {
     let dir = tempfile::tempdir().expect("a directory");
     for sub in ["p", "q", "r"] {
         fs::create_dir(dir.path().join(sub)).expect("a directory");
+        // `r/x` has the same contents as `p/x`, and `q/x` differs.
         let text = if sub == "r" { "p" } else { sub };
         fs::write(dir.path().join(sub).join("x"), text).expect("a file");
     }
@@ -227,7 +230,8 @@ fn changing_one_file_of_a_large_directory_changes_one_archive() {
         fs::write(file(n), n.to_string()).expect("a file");
     }
     fs::write(dir.path().join("many/large"), vec![7; 2 << 20]).expect("a file");
-    // Returns the entry count of each upload by digest, and how many digests are not in `known_digests`.
+    // Prepares the uploads. Returns a map from each upload's digest to its number of archive
+    // entries (0 for a plain file), and the number of uploads that are not in `known_digests`.
     let send = |known_digests: &BTreeSet<Digest>| {
         let ensemble = ensemble(dir.path(), &["--input", "@/many", "--", "true"]);
         let mut input_files = InputFiles::default();
@@ -343,6 +347,7 @@ fn escaping_or_conflicting_outputs_are_rejected() {
         ensemble.tasks(&mut InputFiles::default(), 0..2).map(|_| ())
     };
     prepare("{}.out", ".").expect("each task has its own output name");
+    // `{//}` is the argument's directory, which is the same for `a` and `b`.
     prepare("{//}.out", ".").expect_err("both tasks have the same output name");
     prepare("./{}.out", ".").expect("each task has its own output name");
     prepare("*.out", ".").expect("patterns are not checked for conflicts");

@@ -251,6 +251,7 @@ mod tests {
     fn numbers_use_base_units_and_strings_use_cli_syntax() {
         let memory = |value| set("memory", &value).unwrap().memory_bytes;
         assert_eq!(memory(Number(4096.0)), 4096);
+        // On the command line, a size without a unit is in MiB.
         assert_eq!(memory(text("4096")), 4 << 30);
         assert_eq!(memory(text("4G")), 4 << 30);
         assert_eq!(memory(text("2 GB")), 2_000_000_000);

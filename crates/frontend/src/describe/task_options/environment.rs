@@ -15,7 +15,7 @@ pub enum PassedVariables {
     All,
 }
 
-/// Returns the variables that are passed on by default, followed by the variables that `options`
+/// Returns the inherited variables, followed by the variables that the `--env` values in `options`
 /// name (`NAME=VALUE`, `NAME`, `PREFIX*`). Later entries override earlier entries.
 pub fn select_variables(options: &[String], passed: PassedVariables) -> Vec<(String, String)> {
     let environment = env::vars_os().map(|(name, value)| {

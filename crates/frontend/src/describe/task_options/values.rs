@@ -85,7 +85,8 @@ pub struct GpuAmount {
 pub fn parse_gpus(text: &str) -> Result<GpuAmount, String> {
     match text.trim().parse::<f64>() {
         Ok(share) if (0.001..=0.999).contains(&share) => {
-            // Round down, so that three tasks with a third each fit on one device.
+            // Round down, so that three tasks with a third each fit on one device. Adding `1e-6`
+            // keeps a floating-point error from costing a whole thousandth.
             Ok(GpuAmount {
                 devices: 1,
                 share_milli: (share * 1e3 + 1e-6) as u32,

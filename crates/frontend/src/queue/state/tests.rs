@@ -37,6 +37,7 @@ fn polling_covers_running_tasks_and_rotates_through_waiting_tasks() {
         last.last().map(|last| poll_after(*last))
     });
     let rounds: Vec<Vec<u64>> = rounds.take(1_000 / WAITING_TASKS_POLLED + 1).collect();
+    // Every round starts with the running tasks (1, 500) and the first waiting tasks (2, 3).
     assert!(rounds.iter().all(|turn| turn.starts_with(&[1, 500, 2, 3])));
     let mut polled: Vec<u64> = rounds.concat();
     polled.sort_unstable();

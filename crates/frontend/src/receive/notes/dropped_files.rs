@@ -1,5 +1,10 @@
-//! Reports files that tasks wrote but did not declare as outputs, and suggests patterns that would
-//! download them.
+//! Reports *discarded* files, and suggests `--output` patterns that would download them.
+//!
+//! A worker discards the files that a task wrote but that no output option names. It lists them in
+//! the task's result with `DropReason::Unnamed`.
+//!
+//! The user is warned at once about the first task with discarded files (`warn_of_discarded`). A
+//! note in the final summary covers all tasks (`describe`).
 
 use std::collections::BTreeMap;
 
@@ -7,7 +12,7 @@ use muster_proto::outcome::{DropReason, RunResult};
 
 use super::{Occurrences, Syntax};
 
-/// The undeclared files that were discarded with the tasks' temporary directories.
+/// The discarded files of one command's tasks.
 #[derive(Debug, Default)]
 pub(super) struct DroppedFiles {
     files: Occurrences,
@@ -16,15 +21,18 @@ pub(super) struct DroppedFiles {
     patterns: BTreeMap<(usize, String), Vec<String>>,
     /// Whether several tasks write a file with the same name.
     has_same_name: bool,
-    /// Whether a later task has written a kind of file that the first warning did not cover.
+    /// Whether a later task needed a pattern that the first task did not, for example `*.png` in
+    /// addition to `*.csv`. The warning about the first task was then incomplete.
     has_other_kinds: bool,
 }
 
 /// Returns the warning for the first task whose files were discarded.
 ///
-/// `returns_whole_directory` is set if the task had `--output .`, in which case the files were discarded because
-/// they are excluded. The task's `arguments` show which parts of the paths will differ for other
-/// tasks.
+/// `returns_whole_directory` is set if the task had `--output .`. Files are then discarded only if
+/// they match an exclusion pattern, such as one from `--exclude-input`.
+///
+/// The task's `arguments` make the suggestion fit other tasks too: with the argument `mouse`, the
+/// file `mouse/a.csv` yields the pattern `*/*.csv`.
 pub fn warn_of_discarded(
     run_result: &RunResult,
     syntax: Syntax,

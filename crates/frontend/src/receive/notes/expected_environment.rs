@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{Syntax, printable};
 
-/// The software environment that was active at submission but is not passed to the tasks. Holds one
-/// value for each of `VARIABLES`; an empty value is not checked.
+/// The virtualenv, conda environment and modules that were active at submission but are not passed
+/// to the tasks. Holds one value for each of `VARIABLES`; an empty value is not checked.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExpectedEnvironment([String; 3]);
 

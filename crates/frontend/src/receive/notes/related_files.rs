@@ -1,5 +1,5 @@
-//! Finds companion files that a program may open next to an input, such as the index `ref.fa.fai`
-//! for `ref.fa`, and warns if they are not uploaded.
+//! Finds *related* files, which a program may open next to an input, such as the index `ref.fa.fai`
+//! for `ref.fa`. Warns if they are not uploaded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::PermissionsExt as _;
@@ -10,17 +10,17 @@ use super::{Syntax, format_list};
 use crate::describe::arguments::CommandWord;
 use crate::describe::command_files::Listings;
 
-/// The companion files that are not uploaded, keyed by the pattern that would upload them.
+/// The related files that are not uploaded, keyed by the pattern that would upload them.
 #[derive(Debug, Default)]
 pub struct RelatedFiles {
-    /// Companions of the inputs that all tasks share. They are always reported.
+    /// Files related to the inputs that all tasks share. They are always reported.
     always_reported: BTreeMap<String, BTreeSet<String>>,
     /// Files that are less likely to be needed. They are reported only after a failure.
     reported_on_failure: BTreeMap<String, BTreeSet<String>>,
 }
 
 impl RelatedFiles {
-    /// Searches for companion files.
+    /// Searches for related files.
     ///
     /// `shared` has the paths and arguments that all tasks share. `sample` has the paths of a few
     /// tasks, one list per task. `is_declared` says whether a path is an input or output of any
@@ -68,8 +68,8 @@ impl RelatedFiles {
                 let suffix = path.rsplit('.').next().unwrap_or_default();
                 let (is_index, adds_extension) =
                     (INDEX_EXTENSIONS.contains(&suffix), prefix == word);
-                // A likely companion has an index extension, or extends the name of a shared input
-                // file, as `ref.fa.x` extends `ref.fa`.
+                // A file is likely to be needed if it has an index extension, or extends the name
+                // of a shared input file, as `ref.fa.x` extends `ref.fa`.
                 let is_likely = is_index || adds_extension && stat.is_some() && is_shared;
                 let is_companion = is_likely || adds_extension && stat.is_none() && is_prefix(word);
                 let is_irrelevant =
@@ -104,8 +104,8 @@ impl RelatedFiles {
         }
     }
 
-    /// Returns a note for each shared input with companions. If a task has failed, also adds a note
-    /// for the first entry of `reported_on_failure`.
+    /// Returns a note for each shared input with related files. If a task has failed, also adds a
+    /// note for the first entry of `reported_on_failure`.
     pub fn describe(&self, syntax: Syntax, has_failure: bool) -> Vec<String> {
         let has_files = |(_, files): &(&String, &BTreeSet<String>)| !files.is_empty();
         let shared = self
@@ -146,7 +146,7 @@ fn is_leftover(suffix: &str) -> bool {
         || matches!(job, Some(Ok(_)))
 }
 
-/// Maximum number of paths per task that are searched for companion files.
+/// Maximum number of paths per task that are searched for related files.
 const SAMPLED_PATHS_MAX: usize = 64;
 /// Index file suffixes of samtools, tabix, bwa, bowtie2, Picard, BLAST and others.
 const INDEX_EXTENSIONS: [&str; 24] = [

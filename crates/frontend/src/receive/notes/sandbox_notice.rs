@@ -119,7 +119,8 @@ impl SandboxNotice<'_> {
         for path in reader.list("") {
             let len_before = notable_entries.len();
             let (count, size) = reader.measure(&path, &mut notable_entries);
-            // Mention the entry if it is large even without the private parts already listed.
+            // `measure` has already listed the private entries below `path`, such as a `.venv`.
+            // List `path` itself only if the rest of it is large.
             if size
                 - notable_entries[len_before..]
                     .iter()

@@ -14,8 +14,9 @@ pub(super) struct UnsentFiles {
     /// Cached listings, keyed by the directory from which tasks were submitted.
     listings: BTreeMap<String, Listings>,
     files: Occurrences,
-    /// Directories that exist locally but not in the sandbox. For example, a task failed to open
-    /// `out/a.txt`, and only `out` exists locally. The task was probably trying to create the file.
+    /// Directories that exist locally but not in the *sandbox*, where the task runs. For example, a
+    /// task failed to open `out/a.txt`, and only `out` exists locally. The task was probably trying
+    /// to create the file.
     directories: Occurrences,
 }
 
@@ -173,9 +174,9 @@ impl Mention<'_> {
             })
         };
         if text.starts_with('/') {
-            // Convert an absolute sandbox path such as `/tmp/x/box/a.txt` to `a.txt`. A real
-            // sandbox path does not exist locally, because the sandbox was deleted or is on another
-            // host.
+            // A sandbox's path ends in `box` or `box/here`, so convert `/tmp/x/box/a.txt` to
+            // `a.txt`. If the absolute path exists locally, it is not in a sandbox, because a
+            // sandbox would have been deleted or be on another host.
             let name = text
                 .split_once("/box/")
                 .map(|(_, rest)| rest.trim_start_matches("here/"));

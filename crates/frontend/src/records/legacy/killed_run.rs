@@ -1,7 +1,7 @@
 //! Finds the tasks that an earlier release's `muster run --on` left at a master when it was killed.
 //!
-//! Those releases derived the submit's key from the job log file, and stored a digest of each task
-//! at the master.
+//! The master stores the tasks of one command as a *submit*, identified by a key. Those releases
+//! derived the key from the job log file, and stored a digest of each task at the master.
 
 use std::collections::BTreeMap;
 use std::fs::{File, TryLockError};
@@ -21,8 +21,8 @@ use crate::Client;
 use crate::describe::ensemble::{Ensemble, InputFiles, TaskDigests};
 use crate::submit::submit_ensemble::join_blocking;
 
-/// Returns the killed run's pending tasks in two parts. The map has the tasks that match a task of
-/// the new command, keyed by position in `ensemble`. The set has the remaining tasks.
+/// Compares the killed run's pending tasks with `ensemble`, the tasks of the new command. Returns
+/// the matching tasks, keyed by their position in `ensemble`, and the set of unmatched tasks.
 pub(crate) async fn find_open_tasks(
     client: &Client,
     name: &str,
@@ -59,6 +59,7 @@ pub(crate) async fn find_open_tasks(
     let compare = move || {
         let template = ensemble.template(&mut files)?.value;
         let shared_digests = TaskDigests::of(&template);
+        // A row is a task's index in the argument list, counted from 0. Task numbers start at 1.
         for rows in row_ranges {
             let Some(position) = ensemble
                 .place_of(rows.row + 1)

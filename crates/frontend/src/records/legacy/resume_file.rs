@@ -25,8 +25,8 @@ pub struct ResumeFile {
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Line {
-    /// The incarnation (one start of the master) that issued the following tasks. The oldest
-    /// releases omit this line.
+    /// The *incarnation* that assigned the following task ids. A master gets a new incarnation each
+    /// time it starts. The oldest releases omit this line.
     Incarnation(Incarnation),
     /// Submitted tasks, each with its row number in the run.
     Submitted(Vec<(TaskId, u64)>),
@@ -78,8 +78,9 @@ impl ResumeFile {
                     .then_some((record.task, position))
             }));
         }
-        // Drop tasks for which the master has a submit record. The releases that wrote resume files
-        // created no submit records, so these are unrelated tasks with the same ids.
+        // Newer releases also store a record of each submit at the master. The releases that wrote
+        // resume files did not. A task with such a record therefore cannot be from this file, and
+        // only happens to have the same id, so drop it.
         let mut from = *first;
         while from <= *last
             && client.stores_submits()
