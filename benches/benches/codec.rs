@@ -25,6 +25,7 @@ fn main() -> Result<()> {
     );
     measure(
         "tasks that are their template's",
+        // The smallest possible task: it adds nothing to the template.
         &assign_frame(&TaskBody::default()),
     )?;
     measure(

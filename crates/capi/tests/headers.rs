@@ -18,6 +18,8 @@ fn headers_match_the_sources() {
     );
 }
 
+/// Compares `include/<dir><name>.h` with the header that cbindgen generates from `files`, a
+/// space-separated list of source files in `src/<module>/`.
 fn check_header(name: &str, dir: &str, module: &str, files: &str) {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut config = Config::from_file(root.join(format!("cbindgen/{name}.toml")))

@@ -9,8 +9,9 @@
 //! sends its commands within a *session*, so that a retry is not applied twice.
 //!
 //! There are three counters. The *revision* counts the changes to the whole directory, and an
-//! item's *version* counts the changes to that item. The *command version* determines which
-//! commands are accepted.
+//! item's *version* counts the changes to that item. The *command version* enables commands that
+//! later releases added: a command of version 3 is refused while the directory is still at version
+//! 2.
 
 mod claims;
 mod keys;
@@ -35,7 +36,8 @@ pub use snapshot::InvalidSnapshot;
 use keys::{hash_and_size, hash_of};
 use sessions::Session;
 
-/// The newest version of the command semantics that this release knows; see [`CatalogCommand::SetCommandVersion`].
+/// The highest command version that this release supports; see
+/// [`CatalogCommand::SetCommandVersion`].
 pub const COMMAND_VERSION: u16 = 3;
 
 /// A command as stored in the log.
@@ -58,7 +60,7 @@ pub struct Directory {
     sessions: BTreeMap<u64, Session>,
     /// `(log index of last use, session number)` for each entry in `sessions`, for LRU eviction.
     sessions_by_use: BTreeSet<(u64, u64)>,
-    /// `sessions_by_use`, split by client.
+    /// The same pairs as in `sessions_by_use`, grouped by the client that owns the session.
     sessions_by_owner: BTreeMap<Peer, BTreeSet<(u64, u64)>>,
     /// The number of items of each kind; derived from `items`.
     count_by_kind: BTreeMap<KeyKind, usize>,
@@ -108,7 +110,7 @@ impl Directory {
         self.revision
     }
 
-    /// Returns the version of the command semantics. The replica must halt if it is greater than
+    /// Returns the command version. The replica must halt if it is greater than
     /// [`COMMAND_VERSION`].
     pub fn command_version(&self) -> u16 {
         self.command_version
@@ -135,12 +137,14 @@ impl Directory {
     }
 
     fn run_command(&mut self, requester: &Peer, command: &CatalogCommand) -> CommandReply {
+        // Refuse a command whose fields exceed their limits.
         if !command.is_within() {
             return CommandReply::Refused(Refusal::Malformed);
         }
         if command.version() > self.command_version {
             return CommandReply::Refused(Refusal::NeedsUpgrade);
         }
+        // A master can reserve a project name with `Claim`. These commands must not bypass that.
         if let CatalogCommand::Register { key, .. }
         | CatalogCommand::Renew { key, .. }
         | CatalogCommand::Remove { key } = command
@@ -256,6 +260,7 @@ impl Directory {
         if old.owner != *requester && !is_shared_site {
             return Err(Refusal::OwnedByOther);
         }
+        // A master's epoch grows with each restart, so a lower epoch comes from an older process.
         if let (Value::Project(old), Some(Value::Project(new))) = (&old.value, value)
             && new.epoch < old.epoch
         {
@@ -378,7 +383,9 @@ impl Directory {
         Ok(0)
     }
 
-    /// Removes a leased item, unless it was renewed after the leader saw the count `renewals`.
+    /// Removes an item whose lease has run out. `renewals` is the item's renewal count when the
+    /// leader proposed the removal. If the count has changed, the owner has renewed the item since,
+    /// and it stays.
     fn expire(&mut self, requester: &Peer, key: &Key, renewals: u64) -> CommandResult {
         require_allowed(requester.role == Role::Catalog)?;
         let item = self.items.get(key).ok_or(Refusal::NotFound)?;
@@ -404,6 +411,7 @@ impl Directory {
 
     /// Checks that storing `item` under `key` keeps the directory within its count and size limits.
     fn check_capacity(&self, key: &Key, item: &Item) -> Result<(), Refusal> {
+        // The second value of `hash_and_size` is the item's encoded size in bytes.
         let old_bytes = self
             .items
             .get(key)

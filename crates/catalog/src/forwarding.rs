@@ -30,6 +30,7 @@ pub(crate) struct Forwarding {
     pub accepting_replicas: BTreeSet<NodeId>,
     /// The leader to which the requests in `sent` went.
     leader: Option<NodeId>,
+    /// The forwarded requests that wait for the leader's response.
     sent: BTreeSet<RequestId>,
     /// The sender of each received request, and the sender's number for the request.
     received: BTreeMap<RequestId, (NodeId, u64)>,
@@ -97,6 +98,7 @@ impl CatalogReplica {
         response: Response,
         out: &mut Vec<ReplicaOutput>,
     ) {
+        // Recover the local id: `wire_request_number` is its own inverse.
         let request = RequestId(self.wire_request_number(RequestId(number)));
         if self.forwarding.leader != Some(from) || !self.forwarding.sent.remove(&request) {
             return;
@@ -121,6 +123,7 @@ impl CatalogReplica {
                 self.requests.respond(request, response, out);
             }
         }
+        // Forget requests that were answered without the leader, for example after a timeout.
         while (forwarding.sent.first()).is_some_and(|oldest| !self.requests.contains(*oldest)) {
             forwarding.sent.pop_first();
         }
@@ -146,6 +149,7 @@ impl CatalogReplica {
         request.0 ^ self.process_run
     }
 
+    /// Builds an output that sends `body` to `node` without waiting for pending disk writes.
     fn send_now(&self, node: NodeId, body: MessageBody) -> ReplicaOutput {
         let message = Message {
             from: self.id,

@@ -2,9 +2,11 @@
 //! their lease. The Raft leader times each lease from the last renewal that it applied, and then
 //! proposes an `Expire` command.
 //!
-//! A clock alone never ends a lease (guarantee C6). The expiry command carries the renewal count
-//! that the leader has seen, and has no effect if another renewal precedes it in the log. A new
-//! leader restarts all timers, so a change of leader can only extend a lease.
+//! A renewal can race with the timer, so `Expire` carries the item's renewal count. For example,
+//! the timer fires at count 7, but a renewal reaches the log first and raises the count to 8. The
+//! `Expire` for count 7 then has no effect (C6 in `docs/reference/guarantees.md`).
+//!
+//! A new leader restarts all timers, so a change of leader can only extend a lease.
 
 use std::collections::{BTreeMap, BTreeSet};
 

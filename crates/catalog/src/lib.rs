@@ -204,6 +204,7 @@ pub enum HaltReason {
 /// The state machine of one replica.
 pub struct CatalogReplica {
     id: NodeId,
+    /// The journal's `Created` record, kept for rewriting the journal.
     first_record: CatalogRecord,
     peer: Peer,
     seed: u64,
@@ -223,6 +224,7 @@ pub struct CatalogReplica {
     /// The last journal record at the time this replica became leader. The leader sends no messages
     /// until this record, and therefore its own vote, is durable.
     leader_gate: Lsn,
+    /// Batches of the Raft library's output (`Ready`) whose journal records are not yet durable.
     unsynced_readies: VecDeque<UnsyncedReady>,
     links: BTreeSet<NodeId>,
     /// The last measured round trip to each replica.
@@ -234,13 +236,15 @@ pub struct CatalogReplica {
     /// Commands that the catalog itself has issued and not yet proposed. If a command has a request
     /// id, that request is answered when the command is applied.
     internal_commands: Vec<(Option<RequestId>, CatalogCommand)>,
+    /// The membership change that this replica has proposed as leader.
     pending_change: Option<PendingChange>,
     /// Recent `(log index, state hash)` pairs, to compare with the leader's hashes.
     recent_hashes: VecDeque<(u64, u64)>,
     incoming_snapshot: Option<IncomingSnapshot>,
-    /// The decoded snapshot that was passed to the library.
+    /// The directory from a received snapshot, kept until the Raft library installs that snapshot.
     received_directory: Option<Directory>,
-    /// Whether an applied membership change is not yet recorded as committed.
+    /// Whether the commit index must be written to the journal, because a membership change has
+    /// been applied.
     needs_commit_record: bool,
     /// Whether a new snapshot is needed because a member was added. A member cannot install a
     /// snapshot that does not list it.
@@ -252,7 +256,7 @@ pub struct CatalogReplica {
     next_tick: Time,
     /// Bytes of entries passed to the library in this tick.
     stepped_bytes: usize,
-    /// The revision up to which watches were notified.
+    /// The last directory revision that was reported to clients that watch for changes.
     notified_revision: Revision,
     /// The term in which this replica is the leader, or 0.
     leading_term: u64,

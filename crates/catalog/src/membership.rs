@@ -216,6 +216,7 @@ impl CatalogReplica {
         step: MembershipStep,
     ) -> Result<ChangeId, RequestError> {
         let is_leave = step == MembershipStep::LeaveJoint;
+        // `outgoing` holds the old voters, and is empty outside a joint configuration.
         let is_joint = !self.membership.outgoing.is_empty();
         // A joint configuration allows only `LeaveJoint`, and `LeaveJoint` needs a joint
         // configuration.
@@ -297,10 +298,11 @@ impl CatalogReplica {
 
     /// Arranges the reply to the client that requested a now completed change.
     ///
-    /// The reply waits until one more entry, a dummy `CheckHash`, is committed. A replica that
-    /// stores this entry also stores that the change is committed. Otherwise the operator could
-    /// discard the old replicas after the reply, and a restarted replica could still wait for their
-    /// votes.
+    /// The reply waits until one more entry, a dummy `CheckHash`, is committed. This is because a
+    /// follower learns that the change is committed only from a later message. If it restarted
+    /// before that, it would still need the votes of the old replicas, which the operator may
+    /// delete right after the reply. The message with the dummy entry carries the new commit index,
+    /// so once the dummy is committed, a majority has stored that index.
     fn answer_change(
         &mut self,
         entry: &MembershipEntry,

@@ -75,7 +75,8 @@ impl CatalogReplica {
         });
     }
 
-    /// Returns the id of a read round. The id is unique across replicas and restarts.
+    /// Returns the id of a read round. The id is unique across replicas and restarts, because it
+    /// includes the node id and `process_run`, a random number chosen at startup.
     fn read_context(&self, number: u64) -> Vec<u8> {
         [self.id.0, self.process_run, number]
             .iter()

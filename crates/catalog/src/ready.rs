@@ -22,7 +22,9 @@ use crate::{CatalogReplica, HaltReason, ReplicaOutput, convert};
 /// A `Ready` state that is not yet durable.
 #[derive(Debug)]
 pub(crate) struct UnsyncedReady {
+    /// The Raft library's number for the state.
     number: u64,
+    /// The state is durable once the journal is synced up to this record.
     lsn: Lsn,
     /// Whether the state contains entries or a snapshot.
     has_log_data: bool,
@@ -46,6 +48,7 @@ impl CatalogReplica {
             let reads = ready.take_read_states();
             let committed = ready.take_committed_entries();
             self.raft_node.advance_append_async(ready);
+            // If the state needed no new record, it may be durable already.
             self.on_records_durable(self.durable);
             self.send_messages(now, is_leader, messages, out);
             self.reads_confirmed(now, reads);
@@ -70,7 +73,8 @@ impl CatalogReplica {
         self.compact_log(out);
     }
 
-    /// Records that a membership change is committed, without waiting for the next entry.
+    /// Writes the commit index to the journal after a membership change. Normally the commit index
+    /// is only written together with the next entry.
     fn record_commit(&mut self, out: &mut Vec<ReplicaOutput>) {
         if std::mem::take(&mut self.needs_commit_record) && !self.is_halted {
             let hard_state = self.raft_node.store().hard_state();
@@ -254,6 +258,8 @@ impl CatalogReplica {
             return;
         }
         self.applied_index_and_term = (index, term);
+        // Every replica hashes its directory at the same log indexes. The leader publishes its hash
+        // in a `CheckHash` command, which the others compare with their own hash.
         if index.is_multiple_of(CHECK_ENTRIES) {
             let hash = self.directory.hash();
             self.recent_hashes.truncate(RECENT_HASHES_MAX - 1);

@@ -296,7 +296,7 @@ impl CatalogReplica {
         }
     }
 
-    /// Queries the local directory.
+    /// Queries the local directory. `age` tells the client how stale the answer may be.
     pub(crate) fn query_directory(&self, query: &Query, age: Span) -> Response {
         match query {
             Query::Get(key) => Response::Found(self.directory.get_page(key, age)),
@@ -394,6 +394,8 @@ impl CatalogReplica {
         let Some((proposed_term, Some(request))) = self.requests.proposed.remove(&index) else {
             return;
         };
+        // A membership change is answered through a dummy command that follows it in the log. If
+        // the dummy was overwritten, the change itself may still have taken effect.
         let is_membership_change = self
             .pending_change
             .take_if(|change| change.request == request)

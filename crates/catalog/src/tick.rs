@@ -36,6 +36,7 @@ impl CatalogReplica {
             let expiries = self.leases.take_expired(now);
             self.internal_commands
                 .extend(expiries.into_iter().map(|command| (None, command)));
+            // Finish a membership change that is halfway done (Raft's joint configuration).
             self.leave_joint();
         }
         self.fail_orphaned_forwards(out);
@@ -60,13 +61,15 @@ impl CatalogReplica {
         // trips. An election takes two.
         let tick = Span(4 * self.round_trip().0 / ELECTION_TICKS as u64);
         self.next_tick = now + tick.max(TICK);
+        // `outgoing` holds the old voters while a membership change is in progress.
         let is_sole_voter =
             self.membership.voters == [self.id] && self.membership.outgoing.is_empty();
         if self.is_leader() {
             self.raft_node.tick();
         } else if self.is_log_durable() && is_sole_voter {
             // A sole voter campaigns immediately. This fails only while a membership change is
-            // unapplied, and the next tick tries again.
+            // unapplied, and the next tick tries again. Like any replica, it first needs a durable
+            // log, because the Raft library panics if a leader is elected with an unsynced log.
             let _ = self.raft_node.campaign();
         } else if self.is_log_durable() {
             self.raft_node.tick();

@@ -185,7 +185,7 @@ pub(crate) fn is_valid_membership(membership: &Membership, id: NodeId) -> bool {
             .any(|nodes| contains(nodes, &id))
 }
 
-/// Returns whether a read id belongs to `node`, so that no node answers for another.
+/// Returns whether `context` is the id of a read that `node` started.
 fn is_context_of(context: &[u8], node: NodeId) -> bool {
     context.len() == CONTEXT_BYTES && context.starts_with(&node.0.to_le_bytes())
 }

@@ -196,6 +196,7 @@ fn a_connected_queue_runs_tasks_and_reports_the_loss_of_its_master_once() {
     let (master, options) = master_with_a_worker(dir.path());
     let options = options.reconnect_timeout(Duration::from_secs(3));
     let queue = Queue::connect_with(&master.address().to_string(), options).unwrap();
+    // No worker has this feature, so these two tasks are still waiting when the master dies.
     for _ in 0..2 {
         queue
             .submit(Task::new("true").feature("absent").priority(1))
@@ -220,6 +221,7 @@ fn resubmitting_a_key_from_a_new_queue_does_not_rerun_the_task() {
     let (master, options) = master_with_a_worker(dir.path());
     let connect = || Queue::connect_with(&master.address().to_string(), options.clone()).unwrap();
     let dir_path = dir.path().display();
+    // Each run appends its task id to `runs`, waits for the file `go`, and prints `runs`.
     let line = format!(
         "echo $MUSTER_TASK_ID >> {dir_path}/runs; until [ -e {dir_path}/go ]; do sleep 0.05; done; cat {dir_path}/runs"
     );
@@ -232,13 +234,14 @@ fn resubmitting_a_key_from_a_new_queue_does_not_rerun_the_task() {
     second.flush().unwrap();
     fs::write(dir.path().join("go"), "").unwrap();
 
+    // Only task 1, from the first queue, has run.
     assert_eq!(second.wait().unwrap().unwrap().stdout().unwrap(), "1\n");
     second.close().unwrap();
     master.close(StopMode::Kill);
 }
 
 /// The master and its worker share a disk that is too small for all inputs at once. Every task
-/// whose own inputs fit must still run (guarantee X11).
+/// whose own inputs fit must still run (X11 in `docs/reference/guarantees.md`).
 #[test]
 fn tasks_run_when_their_total_input_exceeds_the_disk() {
     let dir = tempdir().unwrap();
@@ -246,6 +249,8 @@ fn tasks_run_when_their_total_input_exceeds_the_disk() {
         return;
     };
     let queue = Queue::local_with(local_options(&dir.path().join("small"))).unwrap();
+    // The disk has 40 MiB, so only the fourth input is too large. The inputs are filled with the
+    // letters a to k, and each task prints its letter, so "d" will be missing.
     let mebibytes = [5, 5, 5, 50, 5, 5, 5, 5, 5, 5, 5];
 
     let mut numbers = Vec::new();
@@ -288,6 +293,7 @@ fn task_waiting_for_disk_space_blocks_no_others_and_can_be_cancelled() {
         .unwrap();
     queue.flush().unwrap();
 
+    // The 50 MiB input does not fit on the 40 MiB disk.
     let waiting = queue.submit(Task::new("true").input(large)).unwrap();
     let later = queue.submit(Task::new("true")).unwrap();
 

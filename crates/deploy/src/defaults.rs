@@ -40,5 +40,6 @@ pub fn cache_bytes(dir: &std::path::Path) -> u64 {
 
 /// Returns the member name that a site's host uses when it joins to run a standby master.
 pub fn standby_name(site: &str) -> String {
+    // Truncate the site's name, so that the result has at most 63 characters.
     format!("{site:.55}-standby")
 }

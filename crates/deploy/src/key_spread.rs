@@ -1,5 +1,9 @@
 //! Sends an updated list of trusted and revoked keys to every daemon that this host can find, and
 //! reports which daemons confirmed it. Those daemons forward the list to the others.
+//!
+//! There are two kinds of confirmation. A daemon that this command *reaches* confirms on the same
+//! connection. Any other host polls for the list and confirms later, which
+//! `Authority::has_confirmed` reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -27,9 +31,9 @@ use crate::notice::{Notice, notify};
 pub struct KeyDistribution {
     /// The processes that confirmed the list directly to this command.
     reached: BTreeMap<Peer, SocketAddr>,
-    /// The host keys of the processes in `reached`.
+    /// The key digests of the hosts on which the processes in `reached` run.
     reached_host_keys: BTreeSet<Digest>,
-    /// The processes that were found but did not confirm.
+    /// The names of the processes that were found but did not confirm, such as `east/foreman/f1`.
     unconfirmed: BTreeSet<String>,
     /// Hosts that may run a master that this command could not reach.
     pub unreached_master_hosts: Vec<Peer>,
@@ -83,6 +87,7 @@ impl KeyDistribution {
                 .send_to_all(targets, &credentials, location)
                 .await;
         }
+        // Wait for the hosts that were not reached to confirm by themselves.
         let mut hosts = authority.members()?;
         hosts.retain(|host| {
             host.revoked.is_none()
@@ -96,9 +101,9 @@ impl KeyDistribution {
         };
         timeout(CONFIRMATION_TIMEOUT, wait_for_hosts).await.ok();
         distribution.report(authority, &hosts);
-        // Record the hosts that may run a master that this command did not reach. A host with the
-        // master role need not have a project: it may only run a standby. Include such a host only
-        // if the catalog gave no project list, or if a master at the host's site did not confirm.
+        // Some hosts with the master role confirmed without being reached. Such a host may run only
+        // a standby, so it counts as having an unreached master only if the catalog lists an
+        // unconfirmed master at its site, or if the catalog gave no list at all.
         let master_prefix = |host: &JoinedMember| format!("{}/master/", host.peer.site);
         let has_unconfirmed_master = |host: &JoinedMember| {
             distribution

@@ -32,6 +32,7 @@ impl ParentLink for ClientLink {
         // Query the workers first and the demand second. Otherwise a task that starts between the
         // two queries would still be counted as waiting.
         let mut children = client.status().await?.links;
+        // Keep only the links to workers and foremen.
         children.retain(|link| link.is_below);
         // Assume no demand if the master is too old to report it.
         let demand = client.demand(spare_capacity).await?.unwrap_or_default();
@@ -39,6 +40,7 @@ impl ParentLink for ClientLink {
         Ok(SiteAnswer {
             demand,
             children,
+            // Without a foreman, there is no site budget that could be used up.
             is_spent: false,
         })
     }

@@ -47,7 +47,8 @@ impl Site {
         DirLock::acquire(&self.pools()).ok()
     }
 
-    /// Returns the settings that a command needs to submit and cancel jobs without the foreman.
+    /// Describes the foreman, which is the parent of the pools' workers. With this description, a
+    /// command can submit and cancel jobs itself.
     pub fn parent(&self) -> Result<PoolParent, CommandError> {
         Ok(PoolParent {
             pools: self.pools(),
@@ -74,6 +75,7 @@ pub fn check_with_batch_system(
         .map(describe)
         .collect();
     if !answers.is_empty() && refusals.len() == answers.len() {
+        // The pool was never saved, so delete the files that the dry run created.
         if !dir.exists() {
             dir.discard(definition)?;
         }
@@ -105,6 +107,7 @@ pub fn dry_run_job(
     };
     let hosts = definition.system.hosts().unwrap_or_default().into_iter();
     let hosts: Vec<Option<String>> = hosts.map(|host| Some(host.to_owned())).collect();
+    // A batch system has no host list, and is asked only once.
     let hosts = if hosts.is_empty() { vec![None] } else { hosts };
     let answers = hosts.into_iter().filter_map(|host| {
         let job = Job::new(0, JobRequest::smallest(definition), host);
@@ -119,6 +122,7 @@ pub fn warn_if_loopback(site: &Site, definition: &Definition) -> Result<(), Comm
     let is_loopback = parent
         .parse()
         .is_ok_and(|address: SocketAddr| address.ip().is_loopback());
+    // `definition.parent` is set if the user chose the address with `--address`.
     if is_loopback && definition.parent.is_none() && definition.system != BatchSystem::Local {
         notify(&Notice::OnlyLoopback { parent });
     }

@@ -89,6 +89,7 @@ impl Deployment {
                 SiteRecord::path(site)?,
                 record.ssh.as_deref().unwrap_or_default(),
             );
+            // Skip existing records, invalid names, and hosts that `ssh` would read as an option.
             if path.exists() || !is_name(site) || host.starts_with('-') {
                 continue;
             }
@@ -111,6 +112,8 @@ impl Deployment {
                 },
             )?;
         }
+        // Use the surviving replicas if this host knows no catalog yet. Only in that case does
+        // `finish` have to replace the lost host's replica.
         if joined::catalog(None).is_none() && !self.replicas.is_empty() {
             KnownReplicas::write(&dirs::keys()?, &self.replicas)?;
         } else {
@@ -163,6 +166,7 @@ fn adopt_project(manager: Manager, project: &str) -> Result<(), CommandError> {
         primary::of_project(project),
     );
     let start = |option| master.start(manager, &["master", "--project", project, option]);
+    // The master is already installed as a normal service, so there is nothing to move.
     if master.installed.is_some()
         && !master.has_argument("--standby")
         && !master.has_argument("--take-over")
@@ -183,6 +187,7 @@ fn adopt_project(manager: Manager, project: &str) -> Result<(), CommandError> {
     } else if master.state_dir.join("journal").exists()
         && !StoppedMaster::is_paired(&master.state_dir)
     {
+        // There is restored state, and it is not part of a primary and standby pair.
         start("--take-over")?;
         deny_lost_host(&location)?;
     }
@@ -196,6 +201,7 @@ fn deny_lost_host(master: &MasterLocation) -> Result<(), CommandError> {
     if let (_, Reply::StandbyHosts(keys)) =
         primary::request(master, &CopyRequest::ListStandbyHosts)?
     {
+        // The lost host founded the federation, so its key is not among those of the joined hosts.
         for key in keys
             .into_iter()
             .filter(|key| members.iter().all(|member| member.key != *key))
@@ -214,6 +220,7 @@ fn catalog_location() -> MasterLocation {
     }
 }
 
+/// Returns the file in which `restore` saves the work that `finish` still has to do.
 fn pending_file() -> Result<PathBuf, dirs::NoHome> {
     Ok(dirs::state()?.join("restored-deployment.json"))
 }

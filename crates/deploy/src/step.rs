@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Step {
+    /// The site's host received a certificate with this identity.
     Joined(Peer),
     /// A daemon is ready.
     Daemon(Started),
@@ -21,6 +22,7 @@ pub enum Step {
     },
     /// The foreman makes data available to tasks. Holds its arguments, such as `--data=NAME=DIR`.
     DataOffered(Vec<String>),
+    /// The foreman no longer has these data arguments.
     DataWithdrawn(Vec<String>),
     /// The site's worker pool was saved. `before` is its previous description, if that has changed.
     Pool {
@@ -32,6 +34,7 @@ pub enum Step {
     NoPool {
         is_requested: bool,
     },
+    /// The site has another pool of this name, which keeps running unchanged.
     OtherPoolKept(String),
     /// The site serves only the projects that match `pattern`.
     ProjectsRestricted {
@@ -100,5 +103,6 @@ pub enum SiteProblem {
     Stopped,
     /// The foreman runs, but has not reached the master.
     NotConnected,
+    /// The site's services could not be restarted over ssh, for the given reason.
     NotRepaired(String),
 }

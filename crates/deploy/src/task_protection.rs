@@ -1,5 +1,5 @@
-//! Configures how a worker stops tasks from reading Muster's keys and state directories (guarantee
-//! P8), using a mount namespace or Landlock.
+//! Configures how a worker stops tasks from reading Muster's keys and state directories, using a
+//! mount namespace or Landlock (P8 in `docs/reference/guarantees.md`).
 //!
 //! Also keeps a per-user registry of keys and state in non-default locations, so that every worker
 //! of the user can hide those paths too.
@@ -124,6 +124,7 @@ impl ProtectionArgs {
             writable: convert_paths(&self.allow_write),
         };
         let host = joined::host(Some(&worker.keys_dir));
+        // The person whose account runs the worker. Only `--confine` restricts that person's tasks.
         let own_person =
             host.and_then(|host| person_of(host.credentials.peer()).map(str::to_owned));
         Ok(TaskProtection {

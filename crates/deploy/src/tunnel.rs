@@ -9,11 +9,14 @@
 //! person:  command ──> entrance and resolver  ══ ssh ══> relay, without keys ──────────> daemon
 //! ```
 //!
-//! A process connects to the `entrance`, a loopback port, and asks for a project or the catalog by
-//! name. The `resolver` looks up the address. It always runs on the host that started `ssh`, and
-//! connects only to the federation's daemons. `mux` carries the connections over standard input and
-//! output. The `keeper` is the service that runs `ssh` and reconnects it. This file starts and
-//! stops keepers, and reports their state.
+//! This file starts and stops tunnels, and reports their state. A tunnel has these parts:
+//!
+//! - The `entrance` is a loopback port. A process connects to it, and asks for a project or the
+//!   catalog by name.
+//! - The `resolver` looks up the address. It runs on the host that started `ssh`, and connects only
+//!   to the federation's daemons.
+//! - `mux` carries the connections over the standard input and output of `ssh`.
+//! - The `keeper` is the service that runs `ssh` and reconnects it.
 
 mod entrance;
 pub(crate) mod far_end;
@@ -67,8 +70,8 @@ pub fn open(manager: Manager, desired: &ServiceDefinition) -> Result<Step, Comma
         .as_ref()
         .is_some_and(|existing| existing.runs_as(desired) && TunnelState::of(existing).is_open)
     {
-        // Save the definition even though nothing restarts, because the keeper reads the ssh
-        // agent's socket from it at the next login.
+        // The tunnel keeps running, but save the definition anyway. It names the user's current
+        // `ssh-agent` socket, which the keeper needs when it reconnects.
         desired.save()?;
     } else {
         restart(
@@ -101,6 +104,7 @@ pub fn reopen(service: &ServiceDefinition, host: &str) -> Result<Step, CommandEr
 
 /// Stops a tunnel and removes its service.
 pub fn remove(service: &ServiceDefinition) -> Result<(), CommandError> {
+    // A tunnel of release 0.5 uses an `ssh -R` forward, which would outlive the service.
     TunnelState::of(service).cancel_forward(&Ssh::shared(host_of(service))?);
     services::remove(service)
 }

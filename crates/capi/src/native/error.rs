@@ -31,6 +31,7 @@ pub const MUSTER_FORKED: c_int = 8;
 pub struct Error(pub c_int, pub String);
 
 thread_local! {
+    /// The error code and the message of this thread's most recent call that can fail.
     static LAST: RefCell<(c_int, OwnedText)> = RefCell::default();
 }
 

@@ -40,6 +40,7 @@ pub unsafe extern "C" fn muster_run_all(
             {
                 tasks.push(build_task(line, inputs, outputs)?);
             }
+            // Start at 1, because `codes[0]` receives the error code of this call.
             for (index, exit_code) in (1..).zip(run(present(project.as_ref())?.required()?, tasks)?)
             {
                 codes.add(index).write(exit_code);

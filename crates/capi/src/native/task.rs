@@ -18,6 +18,7 @@ use crate::text::{OwnedText, Text, array};
 /// A command with its files and resources. It can be submitted any number of times, to any queue.
 pub struct muster_task(pub Mutex<Description>);
 
+/// A task and its tag, a string that is returned with the task's result.
 #[derive(Clone)]
 pub struct Description {
     pub task: Task,
@@ -242,6 +243,7 @@ fn sandbox_name(path: &Path, name: Option<String>) -> Result<String, CallError> 
     )
 }
 
+/// Locks the task, applies `change` to it and returns a `MUSTER_*` error code.
 fn change(
     task: Option<&muster_task>,
     change: impl FnOnce(&mut Description) -> Result<(), CallError>,

@@ -29,6 +29,7 @@ pub struct work_queue {
 
 /// The queue state to which each submitted task holds a weak reference.
 pub struct SharedQueueState {
+    /// Implements Work Queue's operations on top of the master that runs in this process.
     pub manager: SharedManager,
     /// The submitted tasks by id. To hold both locks, lock `manager` first.
     tasks: Mutex<BTreeMap<u64, SubmittedTask>>,
@@ -76,6 +77,7 @@ pub extern "C" fn work_queue_ssl_create(
     certificate: Text,
 ) -> Option<Box<work_queue>> {
     if key.bytes().or(certificate.bytes()).is_some() {
+        // Print a warning. The second argument is the key under which its text is looked up.
         refuse("ssl_create with a key", "ssl=(key, cert)");
     }
     work_queue_create(port)
@@ -117,13 +119,14 @@ pub unsafe extern "C" fn work_queue_submit(
         let (state, mut pointer) = (&present(queue)?.state, present(task)?);
         // SAFETY: the caller passes a valid task that it owns.
         let task = unsafe { pointer.as_mut() };
+        // A task refers to a queue only from its submission until it is returned.
         if task.muster.queue.strong_count() > 0 {
             return Err(CallError::invalid(format!(
                 "task {} is already submitted and has not been returned yet",
                 task.taskid
             )));
         }
-        // Raising the next id to at least 0 only reads it. It must fit in a C `int`.
+        // `raise_next_id(0)` returns the next id without changing it. The id must fit in a C `int`.
         let taskid = in_range("the next id", manager.raise_next_id(0).cast_signed())?;
         task.begin(taskid);
         let id = match check_supported(task).and_then(|()| manager.submit(task.spec())) {

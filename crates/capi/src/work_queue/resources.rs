@@ -51,6 +51,7 @@ pub struct rmsummary {
     pub snapshots: *mut *mut rmsummary,
 }
 
+/// Generates the methods that access the listed fields of `rmsummary` by name.
 macro_rules! resources {
     ($($name:ident)*) => {
         impl rmsummary {
@@ -81,6 +82,7 @@ impl rmsummary {
         summary
     }
 
+    /// Sets each resource that is in `amounts` to `choose(old amount, new amount)`.
     fn merge(&mut self, amounts: &Amounts, choose: fn(f64, f64) -> f64) {
         for (name, field) in self.fields() {
             *field = amounts
@@ -212,6 +214,7 @@ fn unit_of(name: &str) -> &str {
         "cores_avg" | "machine_cpus" => "cores",
         _ if name == "disk" || name.ends_with("memory") || name.starts_with("bytes") => "MB",
         _ if name.ends_with("processes") => "procs",
+        // The last word of the name is the unit, for example "files" for `total_files`.
         _ => name.rsplit('_').next().unwrap_or(name),
     }
 }

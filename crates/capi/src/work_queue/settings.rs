@@ -1,7 +1,8 @@
 //! The functions of `work_queue.h` that configure a queue.
 //!
-//! The helper `with` locks the queue's manager and runs a closure. If the closure fails, `with`
-//! prints the error under the given function name, sets `errno` and returns `None`.
+//! The settings are stored in the queue's `Manager`, which implements Work Queue's operations on
+//! top of a Muster master. The helper `with` locks the manager and runs a closure. If the closure
+//! fails, `with` prints the error under the given function name, sets `errno` and returns `None`.
 
 use std::ffi::{c_char, c_int};
 use std::fs;
@@ -333,6 +334,7 @@ pub extern "C" fn work_queue_tune(queue: Option<&work_queue>, name: Text, value:
     .unwrap_or(-1)
 }
 
+/// Restarts the queue's master with a new name, password or catalog.
 fn restart(manager: &mut Manager, change: ListenerChange) -> Result<(), CallError> {
     without_signals(|| manager.restart(change))
 }

@@ -14,8 +14,8 @@ impl Directory {
     /// Registers and claims the project name `key`.
     ///
     /// If another master has claimed the name, the new claim is refused unless `replaces` is set.
-    /// Even then, both claims must have the same owner, and the other master must not have an
-    /// up-to-date standby that could take over.
+    /// Even then, the same person (`ProjectClaim::owner`) must have created both projects, and the
+    /// other master must not have an up-to-date standby that could take over.
     pub(super) fn claim(
         &mut self,
         requester: &Peer,
@@ -26,6 +26,8 @@ impl Directory {
         replaces: bool,
     ) -> CommandResult {
         require_allowed(requester.role == Role::Master)?;
+        // Refuse a process that has been superseded, for example by its standby. Each new process
+        // of a master has a higher epoch than the previous one.
         if let Value::Project(project) = value
             && self.has_later_primary(claim.master, project.epoch)
         {
@@ -41,6 +43,8 @@ impl Directory {
                 true
             }
             Some(_) => return Err(Refusal::OwnedByOther),
+            // The name is unclaimed, but it may be registered. With `replaces`, remove a
+            // registration that was made under the requester's own certificate name.
             None => {
                 replaces
                     && self
@@ -60,7 +64,9 @@ impl Directory {
         Ok(version)
     }
 
-    /// Removes a project's registration and claim at the request of its master.
+    /// Removes a project's registration and claim at the request of its master. Refuses if a
+    /// standby could still take over, or if a newer process of the master (with a higher epoch)
+    /// exists.
     pub(super) fn release(
         &mut self,
         requester: &Peer,

@@ -42,7 +42,8 @@ impl Directory {
             .map(|()| self.insert_item(key, item))
     }
 
-    /// Returns whether the recorded primary of `master` has an epoch later than `epoch`.
+    /// Returns whether the process of `master` that runs in `epoch` has been superseded by a newer
+    /// primary. The epoch is a counter that grows when a master restarts or its standby takes over.
     pub(super) fn has_later_primary(&self, master: MasterId, epoch: Epoch) -> bool {
         self.primary_of(master)
             .is_some_and(|record| record.epoch > epoch)

@@ -22,6 +22,7 @@ struct Fixture {
     directory: Directory,
     index: u64,
     seq: u64,
+    /// The session number of each client.
     sessions: BTreeMap<Peer, u64>,
 }
 
@@ -103,6 +104,7 @@ fn project(epoch: u32, waiting: u64) -> Value {
     })
 }
 
+/// Registers a project. `epoch` grows with each restart of the project's master.
 fn register(name: &str, epoch: u32) -> CatalogCommand {
     CatalogCommand::Register {
         key: key(KeyKind::Project, name),
@@ -409,16 +411,22 @@ fn only_the_owner_can_replace_the_project_that_claims_a_name() {
     );
     fixture.run(&catalog(), CatalogCommand::SetCommandVersion { version: 2 });
 
+    // The arguments are `claim(master id, owner, epoch, replaces)` and `release(master id)`.
     for (command, is_done) in [
         (claim(1, "ada", 1, false), true),
+        // Master 1 holds the name. Eve cannot take it, and Ada would need `replaces`.
         (claim(2, "eve", 9, true), false),
         (claim(2, "ada", 9, false), false),
+        // Other commands cannot bypass the claim.
         (register("fold", 9), false),
         (CatalogCommand::Remove { key: name.clone() }, false),
+        // Master 1 restarts and keeps the name.
         (claim(1, "ada", 2, false), true),
+        // Ada replaces master 1 with master 3, which locks master 1 out.
         (claim(3, "ada", 1, true), true),
         (claim(1, "ada", 3, false), false),
         (release(1), false),
+        // Once released, the name is free for anyone.
         (release(3), true),
         (claim(2, "eve", 1, false), true),
     ] {
@@ -434,6 +442,7 @@ fn only_the_owner_can_replace_the_project_that_claims_a_name() {
     }
 }
 
+/// Records the epoch of a master's active process (the primary), and the id of its standby.
 fn set_primary(id: u64, epoch: u32, standby: Option<u64>, expect: u64) -> CatalogCommand {
     let record = muster_proto::catalog::PrimaryRecord {
         project: "fold".to_owned(),
@@ -475,14 +484,17 @@ fn primary_record_outlives_the_registration_and_fences_older_epochs() {
     );
 
     for (command, refusal) in [
+        // Master 1 runs in epoch 5 with standby 9. A second write that expects version 0 fails.
         (set_primary(1, 5, Some(9), 0), None),
         (
             set_primary(1, 6, None, 0),
             Some(Refusal::VersionMismatch { version: 1 }),
         ),
+        // Master 1 claims the name, which cannot be taken or released while the standby exists.
         (claim(1, 5), None),
         (claim(2, 1), Some(Refusal::OwnedByOther)),
         (release(5), Some(Refusal::OwnedByOther)),
+        // The standby takes over in epoch 6. Epoch 5 is now refused, even after the release.
         (set_primary(1, 6, None, 1), None),
         (release(5), Some(Refusal::Outdated)),
         (release(6), None),
@@ -520,6 +532,7 @@ fn at_its_limit_the_catalog_forgets_the_oldest_primary_without_a_standby() {
             .get(&Key::of_primary(MasterId(id)))
             .is_some()
     };
+    // Master 1 is the oldest but has a standby, so master 2 is evicted.
     assert_eq!([1, 2, 3].map(is_kept), [true, false, true]);
 }
 
@@ -533,6 +546,7 @@ fn item_count_and_size_are_limited() {
         .take_while(|reply| matches!(reply, CommandReply::Done { .. }))
         .count();
     assert!(
+        // The directory's 11 MiB hold about 700 settings of 16 KiB.
         (600..720).contains(&count),
         "{count} settings of 16 KiB fit"
     );

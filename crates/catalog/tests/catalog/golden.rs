@@ -166,6 +166,7 @@ fn proposals(command_version: u16) -> Vec<u8> {
 fn directory() -> Directory {
     let mut directory = Directory::default();
     for (number, (requester, command)) in registrations().into_iter().enumerate() {
+        // Each command takes two log entries: one opens a session, and the next runs the command.
         let index = 10 + 2 * number as u64;
         let mut apply = |index, id, command| {
             let requester = requester.clone();
@@ -354,6 +355,7 @@ fn sample_records() -> Vec<(&'static str, CatalogRecord)> {
         CatalogRecord::LogUpdated(_) => None,
     };
     let created = CatalogRecord::Created(NodeId(0x1122), Some(member()));
+    // The golden files of `Created` and `LogUpdated`, named `<kind byte>-<label>.<schema>`.
     ["1-born.1", "2-kept.1"]
         .into_iter()
         .zip(std::iter::successors(Some(created), next))
@@ -363,6 +365,7 @@ fn sample_records() -> Vec<(&'static str, CatalogRecord)> {
 #[test]
 fn released_bytes_are_unchanged() {
     let root = env!("CARGO_MANIFEST_DIR");
+    // A golden file's suffix is the version of the format that it pins.
     assert_golden_bytes(root, "proposals.1", &proposals(1));
     assert_golden_bytes(root, "proposals.2", &proposals(2));
     assert_golden_bytes(root, "proposals.3", &proposals(3));

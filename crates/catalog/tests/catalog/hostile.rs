@@ -1,5 +1,6 @@
-//! Fuzzes a replica with forged peer messages, to check that none makes it panic (guarantee C9).
-//! The messages are almost valid, because obviously invalid messages are easy to reject.
+//! Fuzzes a replica with forged peer messages, to check that none makes it panic (C9 in
+//! `docs/reference/guarantees.md`). The messages are almost valid, because obviously invalid
+//! messages are easy to reject. `rng.permille(950)` is true in 950 of 1,000 cases.
 
 use muster_catalog::{
     CatalogRecord, CatalogReplica, Config, Directory, InitialRole, NewStorage, ReplicaInput,
@@ -61,6 +62,7 @@ impl Victim {
         let mut victim = Self::take_from(world, 0);
         let config = Config {
             new_storage: NewStorage {
+                // A node id must not be 0.
                 node: NodeId(seed | 1),
                 role: InitialRole::Joiner,
             },
@@ -173,6 +175,7 @@ impl MessageGenerator<'_> {
             _ => self.term,
         };
         let body = self.body(term);
+        // A valid `ReadIndex` message has term 0.
         let term = if matches!(body, MessageBody::ReadIndex { .. }) && is_honest {
             0
         } else {
@@ -274,6 +277,7 @@ impl MessageGenerator<'_> {
     fn append(&mut self, term: u64) -> MessageBody {
         let (index, log_term, commit) =
             (self.index_or_term(), self.past_term(), self.index_or_term());
+        // Indexes usually advance by 1, but occasionally repeat.
         let mut next = index.saturating_add(u64::from(self.rng.permille(970)));
         let mut entries = Vec::new();
         for _ in 0..self.rng.below(5) {
@@ -304,6 +308,7 @@ impl MessageGenerator<'_> {
         }
     }
 
+    /// Draws a read id: empty, too long, or well-formed (node id, `process_run`, counter).
     fn context(&mut self) -> Vec<u8> {
         let owner = self.node().0;
         match self.rng.below(4) {

@@ -1,5 +1,8 @@
 //! Scripted tests of simulated replicas: elections, reads, deadlines, leases, membership and
 //! restarts. A prefix such as `c3_` names a guarantee in `docs/reference/guarantees.md`.
+//!
+//! Times are in microseconds. `kill_process(host, time)` restarts the replica after that time. A
+//! *mutant* is a deliberately injected bug, so `CatalogMutant::None` is the correct catalog.
 
 use muster_catalog::COMMAND_VERSION;
 use muster_proto::catalog::{
@@ -16,7 +19,8 @@ use muster_sim::catalog::world::{CatalogWorld, identity};
 
 const SECOND: u64 = 1_000_000;
 
-/// Returns a catalog of `hosts` voters whose membership is durable.
+/// Starts `hosts` replicas on a healthy network. Returns once a simulated operator has made them
+/// all voters, and that membership is durable.
 pub fn running_catalog(seed: u64, hosts: usize, mutant: CatalogMutant) -> CatalogWorld {
     let mut world = CatalogWorld::new(seed, hosts, mutant, GOOD);
     world.start_all();
@@ -84,6 +88,7 @@ fn values(response: Option<Response>) -> Vec<Value> {
     }
 }
 
+/// Sets setting 1 to `value` at the leader, as command number `seq` of `session`.
 fn write(world: &mut CatalogWorld, session: u64, seq: u64, value: u8) -> Option<Response> {
     let leader = world.current_leader().expect("the catalog has a leader");
     let command_id = Some(CommandId { session, seq });
@@ -239,6 +244,7 @@ fn a_lease_expires_unless_it_is_renewed() {
         kind: KeyKind::Project,
         name: name.to_owned(),
     };
+    // Both masters register for 10 s, but only "kept" renews its lease.
     let masters = ["kept", "left"].map(|name| identity(Role::Master, name));
     let mut sessions = Vec::new();
     for requester in &masters {
@@ -505,6 +511,8 @@ fn c7_states_are_compared_every_thousand_entries() {
         }
     }
     advance_time(&mut world, SECOND);
+    // Hashes are compared after entry 1,000, so check that the log extends well past that entry. A
+    // mismatch would appear in `world.violation`.
     let entries_after_check = world
         .entries(leader)
         .iter()
@@ -522,6 +530,7 @@ fn c7_diverged_replica_halts() {
         let operation =
             CatalogOperation::Command(Some(CommandId { session, seq }), put(seq % 10, 1));
         world.request(0, &user(), Span::secs(5), operation);
+        // Let a second pass after every 100 commands.
         advance_time(&mut world, u64::from(seq % 100 == 0) * SECOND);
     }
     let wrong_hash = CatalogCommand::CheckHash {

@@ -276,6 +276,7 @@ fn start_local(options: LocalOptions, cores: u32) -> Result<QueueHandle, CallErr
     let handle = QueueHandle::open(&settings, CLIENT_TYPE)?;
     handle.add_sites(LocalWorkers {
         binary,
+        // No foreman: the worker connects directly to the master.
         sites: 0,
         workers: 1,
         cores,

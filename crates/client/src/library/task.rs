@@ -333,12 +333,14 @@ impl Task {
     /// Gives the task a unique key, so that a restarted application does not repeat the work.
     ///
     /// If the master already has a task of yours with the same key and category, you get that
-    /// task's outcome. The new task runs instead if the earlier task failed, or had a different
-    /// command or input contents. The new task also runs if one of its dependencies runs again, or
-    /// if the earlier task is still open and has different options.
+    /// task's outcome and nothing runs again. The new task does run in these cases:
     ///
-    /// The key is released when you close or drop the queue without a panic. This happens only if
-    /// you have received the outcome of the task, or of a task that depends on it.
+    /// - The earlier task failed, or had a different command or input contents.
+    /// - The earlier task is still open and has different options.
+    /// - A dependency of the new task runs again.
+    ///
+    /// The master forgets the key when you close or drop the queue, provided that you have received
+    /// the outcome of the task or of a task that depends on it. After a panic, the key is kept.
     pub fn key(self, key: &str) -> Task {
         self.with_option("key", text(key))
     }
@@ -355,9 +357,10 @@ impl Task {
         self.with_option("speculate", number(multiple))
     }
 
-    /// Declares that the task changes something besides its outputs. The task then starts only
-    /// after the master has recorded the outcomes of its dependencies. The same rule applies to
-    /// tasks that depend on this task.
+    /// Declares that the task changes something besides its outputs, for example a database. The
+    /// task then starts only after the master has recorded the outcomes of its dependencies.
+    /// Likewise, tasks that depend on this task start only after the master has recorded its
+    /// outcome.
     pub fn side_effects(self) -> Task {
         self.with_option("side_effects", OptionValue::Flag(true))
     }
@@ -425,8 +428,8 @@ impl Task {
 impl Task {
     pub fn from_line(line: String) -> Task {
         let mut task = Task::default();
-        // A line without shell syntax runs directly, without starting a shell.
-        // This applies only if the line starts with an absolute path.
+        // Skip the shell if the line starts with an absolute path and has no shell syntax, for
+        // example `/bin/echo hello`.
         task.body.command = plain_words(&line).unwrap_or_else(|| shell_words(line.clone()));
         task.line = Some(line);
         task

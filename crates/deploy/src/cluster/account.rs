@@ -9,8 +9,8 @@ use muster_proto::{Peer, Role};
 
 use crate::defaults::standby_name;
 
-/// Returns the roles with which this account has joined. The list is empty for the account that
-/// owns the federation's key.
+/// Returns one identity (role, site and name) for each role with which this account has joined. The
+/// list is empty for the account that owns the federation's key, which may run any daemon.
 pub fn roles() -> Vec<Peer> {
     let roles = joined::host(None)
         .map(|host| host.roles())
@@ -32,7 +32,8 @@ pub fn may_run(role: Role, site: &str) -> Result<(), Role> {
             name: String::new(),
         },
     );
-    // `derived_lifetime_ms` is `None` if the member may not get a certificate for the daemon.
+    // The daemon needs a certificate that is derived from one of the account's identities.
+    // `derived_lifetime_ms` returns `None` if an identity is not entitled to that certificate.
     match roles.first() {
         Some(first)
             if roles

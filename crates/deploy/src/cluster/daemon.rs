@@ -1,8 +1,11 @@
-//! Installs a master, foreman or catalog replica as a service (a process that systemd or cron keeps
-//! running), and starts or restarts it with the requested arguments.
+//! Installs a master, foreman or catalog replica as a service, and starts or restarts it with the
+//! requested arguments. A service is a process that a service manager (`Manager`: systemd or cron)
+//! keeps running.
 //!
 //! One Unix account can hold several sets of keys: its own, and a set for each site that it hosts.
-//! Daemons that use different keys must not share a service name or a state directory.
+//! Each command selects one set. Daemons that use different keys must not share a service name or a
+//! state directory. For example, if the account already runs its own catalog replica, a replica for
+//! a hosted site gets a *separate* name and directory.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -132,6 +135,7 @@ impl Daemon {
         )?;
         let is_taken = match &self.installed {
             Some(service) => !service.has_current_keys(),
+            // There is no service, but the directory may hold a certificate issued for other keys.
             None => {
                 site.is_some()
                     && self.state_dir.join("identity.pem").exists()
@@ -351,6 +355,7 @@ impl Daemon {
 /// Returns whether the daemon certificate in `state_dir` was requested with the keys of the
 /// currently selected site.
 fn is_certified_by_site(state_dir: &Path) -> bool {
+    // A certificate's first key is its holder's, and its last key is the requester's.
     let requester_key = Credentials::load(state_dir)
         .ok()
         .flatten()

@@ -16,7 +16,8 @@ use crate::pool_site::Site;
 use crate::private_file;
 use crate::remote_site::SiteError;
 
-/// Plans the site with the `given` options. Omitted options keep their previous values.
+/// Plans the site's foreman and pool. `choice` is the value of `--pool`, and `given` has the other
+/// options on the command line. Omitted options keep their previous values.
 pub fn plan(
     site: &Site,
     mut choice: PoolChoice,
@@ -26,9 +27,8 @@ pub fn plan(
         private_file::read(&site.state_dir.join(STOPPED_FILE))?;
     let (previous_system, mut arguments) =
         saved.map_or_else(|| current_options(site, choice), Ok)?;
-    // With `auto`, keep the previous batch system. The exception is a local pool for which the user
-    // now gives batch options. If the user chooses another system, discard the previous pool
-    // options, but keep the data options such as `--data`.
+    // `--pool auto` keeps the previous batch system, unless the pool was local and the user now
+    // passes options for a batch system.
     if choice == PoolChoice::Auto
         && (previous_system != PoolChoice::Local
             || !given
@@ -37,6 +37,8 @@ pub fn plan(
     {
         choice = previous_system;
     } else if ![PoolChoice::Auto, previous_system].contains(&choice) {
+        // The user chose another batch system. Discard the old pool's options, and keep only the
+        // data options such as `--data`.
         arguments.retain(|argument| OfferedDataArgs::is_data_argument(argument));
     }
     let (kind, previous) = (SiteKind::Joined, GivenOptions::from_words(arguments));
@@ -84,6 +86,7 @@ fn current_options(
     );
     let pool = kind.main_pool(site, choice)?;
     arguments.extend(
+        // Turn the pool's definition back into command-line options.
         pool.iter()
             .flat_map(|pool| pool_words(pool, kind.overlay())),
     );

@@ -16,7 +16,7 @@ use crate::pool_site::{INTERVAL, Site, wait_for_removal};
 use crate::step::{PoolChangeKind, Step};
 use crate::waiting::Waiting;
 
-/// The difference between the existing pool and the desired pool.
+/// The difference between the existing pool and the target pool that the options describe.
 pub struct PoolChange {
     kind: PoolChangeKind,
     existing: Option<Definition>,
@@ -34,8 +34,8 @@ impl PoolChange {
             .filter(is_reusable)
             .map_or(PoolChangeKind::New, |existing| {
                 target.id.clone_from(&existing.id);
-                // Increment `resumed`, so that the foreman submits jobs again even if the batch
-                // system rejected earlier jobs. The user may have fixed the cause.
+                // A foreman stops submitting jobs if the batch system rejects them. Incrementing
+                // `resumed` tells it to try again, because the user may have fixed the cause.
                 target.resumed = existing.resumed + 1;
                 classify_change(existing, &target)
             });
@@ -46,17 +46,17 @@ impl PoolChange {
         }
     }
 
-    /// Returns the desired pool.
+    /// Returns the target pool.
     pub fn definition(&self) -> &Definition {
         &self.target
     }
 
-    /// Returns whether the desired pool submits different batch jobs than the existing pool.
+    /// Returns whether the target pool submits different batch jobs than the existing pool.
     pub fn changes_batch_jobs(&self) -> bool {
         matches!(self.kind, PoolChangeKind::New | PoolChangeKind::Jobs)
     }
 
-    /// Saves the desired pool, which the foreman then maintains.
+    /// Saves the target pool, which the foreman then maintains.
     pub fn apply(&self, site: &Site, dir: &PoolDir) -> Result<Vec<Step>, CommandError> {
         let set_state_of_existing = |desired| {
             self.existing.clone().map_or(Ok(()), |existing| {
@@ -71,6 +71,7 @@ impl PoolChange {
                 set_state_of_existing(Desired::Removed)?;
                 wait_for_removal(site, dir)?;
             }
+            // Pausing the pool cancels its queued jobs, which still have the old options.
             PoolChangeKind::Jobs => {
                 set_state_of_existing(Desired::Paused)?;
                 wait_for_empty_queue(dir)?;
@@ -78,6 +79,7 @@ impl PoolChange {
             PoolChangeKind::Same | PoolChangeKind::Limits => {}
         }
         dir.define(&self.target)?;
+        // Record that the batch system accepts the pool's jobs.
         dir.mark_trial_passed();
         let description = describe(&self.target);
         let before = self.existing.as_ref().map(describe);
@@ -90,6 +92,8 @@ impl PoolChange {
     }
 }
 
+/// Returns `Same` if nothing changes, `Limits` if the pool is only resized or resumed, and `Jobs`
+/// if it needs different batch jobs.
 fn classify_change(existing: &Definition, target: &Definition) -> PoolChangeKind {
     // Ignore the environment, because variables such as the ssh agent's differ between logins.
     let normalized = Definition {

@@ -32,7 +32,8 @@ pub fn restrict(site: &Site, project: &str) -> Result<(), CommandError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
         result => result,
     };
-    // Prepend the rule, because a line appended to the file could end up inside a TOML table.
+    // The rule is a regular expression, so escape dots. Put it first (dropping any byte order
+    // mark), because a line appended to the file could end up inside a TOML table.
     let line = format!("projects = \"{}\"\n", project.replace('.', "[.]"));
     let write_result = existing_rules.and_then(|existing_rules| {
         private_file::write_text(
@@ -43,8 +44,8 @@ pub fn restrict(site: &Site, project: &str) -> Result<(), CommandError> {
     Ok(write_result.map_err(|source| FileError::new(&path, source))?)
 }
 
-/// Returns a step that tells the user which projects the site serves, or nothing if it serves all
-/// projects.
+/// Returns a line for the command's report that says which projects the site serves, or nothing if
+/// it serves all projects.
 pub fn describe(site: &Site) -> Result<Vec<Step>, CommandError> {
     let rule = read_projects_rule(site)?.filter(|rule| rule != ".*");
     let rules = rules_path(&site.state_dir).display().to_string();

@@ -59,6 +59,7 @@ pub fn unreached(status: &StatusReply) -> impl Iterator<Item = &muster_proto::wi
         let is_unresponsive = status.notes.iter().filter_map(|note| note.typed()).any(|note| {
 matches!(&note.kind, NoteKind::NoAnswer { foreman } if foreman.site == reserve.site)
 });
+        // In these three states, the master gives the site no reserve.
         let may_have_reserve = !matches!(
             reserve.state,
             ReserveState::NoRule | ReserveState::NotDurable | ReserveState::Nested
@@ -97,6 +98,7 @@ pub fn withdraw_from_sites(master: &Daemon) -> Result<(), CommandError> {
         warn_of_unreachable_sites(&status, &tasks);
     } else if let Some(stopped) = StoppedMaster::read(&master.state_dir) {
         stopped
+            // The master did not answer, so warn about the sites that it recorded when it stopped.
             .sites_with_reserve
             .iter()
             .for_each(|site| warn_of_site(site, &tasks));
@@ -105,8 +107,10 @@ pub fn withdraw_from_sites(master: &Daemon) -> Result<(), CommandError> {
 }
 
 /// Makes the local foreman drop its reserves, so that the reserved tasks do not run after a
-/// restart. A temporary stop order closes the site until the reserves are gone, for at most five
-/// seconds.
+/// restart.
+///
+/// A foreman drops its reserves when its site is closed. This function therefore closes the site by
+/// writing a `StopOrder` file, waits for up to five seconds, and removes the file again.
 pub fn drop_at_site(site: &Site) -> Result<(), FileError> {
     let dir = &site.state_dir;
     let is_empty = || read_spool(dir).is_none_or(|spool| spool.reserved_count() == 0);

@@ -49,7 +49,8 @@ impl SiteKind {
         }
     }
 
-    /// Returns the existing pool to which `--pool` and the other pool options apply.
+    /// Returns the existing pool to which `--pool` and the other pool options apply. If several
+    /// pools qualify, a batch system's pool is preferred to a local pool.
     pub fn main_pool(
         self,
         site: &Site,
@@ -130,6 +131,8 @@ impl SitePlan {
             .as_ref()
             .map(|pool| pool.system.clone())
             .filter(|system| *system != BatchSystem::Local || !needs_batch);
+        // `--pool auto` keeps the existing batch system, or an earlier `--pool none`. Otherwise it
+        // detects the system. `None` means that the site gets no pool.
         let system = match (self.choice, existing_system) {
             (PoolChoice::Auto, Some(existing_system)) => Some(existing_system),
             (PoolChoice::Auto, None)
@@ -187,6 +190,8 @@ impl SitePlan {
         project: Option<&str>,
         parent: Option<SocketAddr>,
     ) -> Result<Vec<Step>, CommandError> {
+        // A foreman serves all projects by default. Restrict it to this project, so that the
+        // command does not share workers or data by accident.
         if let Some(project) = project
             && self.would_widen_access()?
         {
@@ -228,8 +233,11 @@ impl SitePlan {
     /// Returns whether applying the plan would give other projects access to workers or data that
     /// they cannot use now.
     ///
-    /// There are three cases: the foreman has served only one project so far, the pool gets new
-    /// batch options (which may charge an allocation), or the foreman offers new data.
+    /// That happens in three cases:
+    ///
+    /// - The foreman has served only one project so far, and will now get `--projects .*`.
+    /// - The pool gets new batch options, which may charge a compute allocation.
+    /// - The foreman offers new data.
     fn would_widen_access(&self) -> Result<bool, CommandError> {
         let foreman = &self.foreman;
         let was_single_project = self.kind == SiteKind::OfProject
@@ -338,6 +346,7 @@ pub fn has_custom_options(foreman: &Daemon, kind: SiteKind) -> bool {
                 rest @ ..,
             ],
         ) => {
+            // A generated command line ends with `--projects .*`, or with a loopback parent.
             rest != ["--projects", ".*"]
                 && !(rest.is_empty() && muster_node::catalog::addresses::is_loopback(parent))
         }

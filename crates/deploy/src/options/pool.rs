@@ -130,6 +130,7 @@ impl PoolOptions {
         let nodes = self.nodes.or_else(|| defaults.nodes_in_options());
         let mut definition = Definition {
             nodes,
+            // True if the node count came from the options after `--` rather than from `--nodes`.
             has_nodes_of_options: nodes != self.nodes,
             min_workers: self.min_workers,
             max_workers: self
@@ -141,9 +142,10 @@ impl PoolOptions {
             queue_time_ms: to_ms(self.max_queue_time),
             time_limit_ms: self.time_limit.map(to_ms),
             idle_ms: self.idle_timeout.map_or(IDLE_DEFAULT_MS, to_ms),
-            // Set only if the user gave a timeout equal to the default. Any other explicit timeout
-            // can be recognised from `idle_ms`.
+            // Distinguishes an explicit `--idle-timeout 5m` from the default, which is also 5
+            // minutes. Other values need no flag, because `idle_ms` shows that the user chose them.
             has_idle_timeout: self.idle_timeout.map(to_ms) == Some(IDLE_DEFAULT_MS),
+            // The unit is thousandths of a core. Round up to whole cores.
             cores_milli: self.cores.map(|cores| cores.div_ceil(1_000) * 1_000),
             memory_bytes: self.memory,
             gpus: self.gpus,

@@ -54,6 +54,8 @@ impl GivenOptions {
     #[must_use]
     pub fn or(mut self, mut previous: GivenOptions) -> GivenOptions {
         let command = parser();
+        // For example, a new `--memory` removes a previous `--no-memory`. clap may record a
+        // conflict on only one of the two options, so check both directions.
         for first in command.get_arguments() {
             for second in command.get_arg_conflicts_with(first) {
                 for (given, other) in [(first, second), (second, first)] {

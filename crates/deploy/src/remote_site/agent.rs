@@ -79,6 +79,7 @@ pub fn run(args: &AgentArgs) -> Result<ExitCode, CommandError> {
             return Ok(ExitCode::Failed);
         }
     }
+    // This Unix account may hold several sets of keys. Use the site's set from now on.
     keys::select(&site)?;
     let repair = || {
         if let Err(error) = repair::start_services(&site) {
@@ -120,9 +121,11 @@ fn hop(args: &AgentArgs, host: &str) -> io::Result<std::process::ExitStatus> {
 }
 
 fn serve(site: &Site) -> Result<(), FileError> {
+    // The argument is a port that only tunnels need.
     send(&Hello::new(0))?;
     let mut responders = Vec::new();
     while let Some(request) = protocol::receive(&mut io::stdin().lock()) {
+        // Close the test ports that `check` opened, so that the daemons can bind them.
         responders.drain(..).for_each(Responder::stop);
         if let Err(error) = keys::check_name(site) {
             send_result(Err::<(), _>(error))?;
@@ -190,6 +193,7 @@ fn check(
 /// Converts daemons that an earlier release started as plain processes into services. See
 /// [`Daemon::adopt_process`].
 fn adopt_processes(site: &Site) -> Result<(), CommandError> {
+    // Leave the account's processes alone if this site has its own set of keys.
     if site_keys::selected().is_some() {
         return Ok(());
     }

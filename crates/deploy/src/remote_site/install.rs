@@ -141,7 +141,7 @@ const RELAY_PATH: &str = "$HOME/.local/libexec/muster-relay";
 /// executable has the required release. `link` makes the install path, `$old`, a symbolic link to
 /// an executable that has that release.
 ///
-/// The script's arguments are the CPU architecture, the executable's size in bytes, and the
+/// In the script, `$1` is the CPU architecture, `$2` the executable's size in bytes, and `$3` the
 /// release.
 const SCRIPT_HELPERS: &str = concat!(
     r#"set -e; release=$3; say() { echo; echo "muster-site-message \"$1\""; }; "#,
@@ -149,8 +149,12 @@ const SCRIPT_HELPERS: &str = concat!(
     r#"link() { fits "$1" && mkdir -p "${old%/*}" && ln -sf "$1" "$old"; }"#
 );
 
-/// Installs the executable at the path `$old`. An existing executable is replaced only if the new
-/// one runs.
+/// Installs the executable at the path `$old`:
+///
+/// 1. If `$old` already has the required release, there is nothing to do.
+/// 2. Otherwise, if the architecture matches, request an upload and copy it from standard input to
+///    a temporary file. Move that file to `$old` only if it runs.
+/// 3. As a last resort, link to a `muster` in `PATH`. If that fails too, report `CannotRun`.
 const INSTALL_SCRIPT: &str = concat!(
     r#"if fits "$old"; then :; elif [ "$(uname -sm)" = "Linux $1" ]; then "#,
     r#"mkdir -p "${old%/*}"; new=$old.new$$; clean() { rm -f "$new"; }; trap clean EXIT; say NeedsProgram; "#,

@@ -61,7 +61,9 @@ pub struct Wanted {
     pub project: String,
     pub pool: PoolChoice,
     pub options: GivenOptions,
+    /// Whether the site should run a catalog replica.
     pub has_replica: bool,
+    /// Whether the site should run a standby master, which can take over the project.
     pub has_standby: bool,
     pub federation: String,
     /// The tunnel settings, if the site connects through an ssh tunnel.

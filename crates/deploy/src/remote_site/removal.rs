@@ -1,7 +1,8 @@
 //! The remote side of `muster site remove`.
 //!
 //! The site is first drained: it stops starting tasks, and delivers the results in its spool (the
-//! foreman's store of undelivered results). Then its services and keys are removed.
+//! foreman's store of undelivered results). Then its services and keys are removed. A drain is
+//! requested with a `StopOrder`, a file in the state directory that the foreman polls.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -95,6 +96,7 @@ pub fn drain(site: &Site) -> Result<(), CommandError> {
     if !site.state_dir.join("journal").exists() && Daemon::foreman(site)?.installed.is_none() {
         return Ok(());
     }
+    // The foreman has run before but is no longer installed. Start it if it has files to deliver.
     if Daemon::foreman(site)?.installed.is_none() {
         if read_spool(&site.state_dir).is_some_and(|spool| spool.projects_with_files().is_empty()) {
             return Ok(());
@@ -175,6 +177,7 @@ fn check_progress(site: &Site) -> Option<Progress> {
     // Read the status before the spool. A finishing task moves from the status to the spool, so the
     // opposite order could miss it.
     let (status, spool) = (foreman_status(site)?, read_spool(&site.state_dir)?);
+    // A foreman's status has notes about its condition, for example that it has just restarted.
     let note_kinds = || {
         status
             .notes
@@ -188,7 +191,8 @@ fn check_progress(site: &Site) -> Option<Progress> {
             .filter(|link| !link.is_below)
             .map(|link| &link.peer),
     );
-    // A parent foreman counts as a connection to every project's master.
+    // Results reach a project either through a link to its master, or through a parent foreman,
+    // which is assumed to reach every master.
     let is_master_connected = |project: &str| {
         parents
             .iter()
@@ -286,6 +290,8 @@ pub fn remove_replica_and_keys(site: &Site) -> Result<Vec<Step>, CommandError> {
         steps.push(Step::ReplicaRemoved);
     }
     let roles = account::roles();
+    // Delete the site's own key directory. If the site used the account's keys instead, move them
+    // to a backup, unless the account has other roles.
     if let Some(identity) = site_keys::selected() {
         if identity.dir().exists() {
             fs::remove_dir_all(identity.dir())

@@ -30,10 +30,12 @@ use crate::step::{SiteProblem, Step};
 use crate::waiting::{Waiting, wait_for};
 use crate::{private_file, services, tunnel};
 
-/// Repairs all added sites in parallel, and waits for them to connect to the master at `location`.
-/// Returns a step for each site that was started or is not ready.
+/// Repairs all sites added with `muster site add` in parallel, and waits for them to connect to the
+/// master at `location`. Returns a line of the report (`Step`) for each site that was started or is
+/// not ready.
 pub fn repair_all(location: &MasterLocation) -> Result<Vec<Step>, CommandError> {
     let (records, (sender, receiver)) = (SiteRecord::all()?, std::sync::mpsc::sync_channel(1));
+    // Skip the repair if this command uses a hosted site's keys rather than the account's own.
     if records.is_empty() || site_keys::selected().is_some() {
         return Ok(Vec::new());
     }
@@ -143,6 +145,7 @@ pub(super) fn repair_local_site(
     current: &CurrentAddresses,
 ) -> Result<Repaired, CommandError> {
     super::keys::check_federation(site, &current.federation)?;
+    // Addresses matter only to a site that connects directly, without a tunnel (`route`).
     if let Some(host) = joined::host(None).filter(|host| {
         host.route().is_none() && host.credentials.federation() == current.federation
     }) {
@@ -158,6 +161,7 @@ pub(super) fn repair_local_site(
             && !current_addresses.is_empty()
         {
             host.add_addresses(&current_addresses, &current.replicas)?;
+            // Stop the foreman, so that `start_services` restarts it with the new addresses.
             Daemon::foreman(site)?
                 .installed
                 .iter()

@@ -130,11 +130,13 @@ impl Ssh {
     pub fn forbids_remote_forwarding(&self) -> io::Result<bool> {
         // A second port is tried, because the first may be in use.
         for _ in 0..2 {
+            // The local port does not matter, because nothing connects through this forward.
             let forward = Forward::from_any_port(1);
             let argument = forward.to_string();
             let is_refused = if self.control(&["check"]) {
                 let is_open = self.control(&["forward", "-R", &argument]);
                 self.control(&["cancel", "-R", &argument]);
+                // A failure counts as a refusal only if the shared connection is still alive.
                 !is_open && self.control(&["check"])
             } else {
                 let line = self

@@ -122,8 +122,8 @@ impl ServiceDefinition {
         self
     }
 
-    /// Returns whether the service uses the same keys as this process: either the same site's keys,
-    /// or the account's own.
+    /// Returns whether the service uses the same key directory as this process. A Unix account has
+    /// its own key directory, and may have another for each site that it hosts.
     pub fn has_current_keys(&self) -> bool {
         self.environment
             .get("MUSTER_KEYS")
@@ -327,6 +327,7 @@ impl ServiceDefinition {
     fn lock_attempts(&self, holder: Option<&LockHolder>) -> u32 {
         let expected_suffix = format!("\0{}\0", self.words.join("\0"));
         let is_service = |holder: &LockHolder| {
+            // `host` is set only if the holder runs on another host.
             holder.host.is_some()
                 || fs::read(format!("/proc/{}/cmdline", holder.pid))
                     .is_ok_and(|cmdline| cmdline.ends_with(expected_suffix.as_bytes()))
@@ -340,6 +341,8 @@ impl ServiceDefinition {
 
     fn command(&self) -> Command {
         let mut command = Command::new(&self.program);
+        // Inherit only the variables that are never stored, such as secrets. A service from an
+        // earlier release has no `settings`, and inherits all variables.
         if self.settings.is_some() {
             command.env_clear().envs(environment::unstored_variables());
         }

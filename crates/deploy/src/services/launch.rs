@@ -73,7 +73,8 @@ impl Launch {
         self.wait(|| {
             let Some(address) = definition.ready_address() else {
                 // Earlier releases do not report readiness, so treat a different executable as
-                // ready once it has run for `SPAWN_TIMEOUT`.
+                // ready once it has run for `SPAWN_TIMEOUT`. Its address is unknown, and is
+                // returned as "".
                 let is_running =
                     matches!(definition.whereabouts(), Ok(ServiceLocation::Process(_)));
                 return (is_different_executable

@@ -28,6 +28,7 @@ pub fn adopt(manager: Manager, address: &str) -> Result<Vec<Step>, CommandError>
         let runs_here = matches!(master.whereabouts()?, ServiceLocation::Process(_));
         if master.name().starts_with(MASTER_PREFIX) && runs_here && !master.names_catalog() {
             let address = master.last_address();
+            // Replacing a service with itself restarts it.
             manager.replace(&master, &master)?.wait_until_ready()?;
             // If the master's port has changed, restart the foreman too. The foreman knows only the
             // old port, so it cannot learn about the catalog from the master.

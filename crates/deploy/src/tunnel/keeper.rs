@@ -2,6 +2,10 @@
 //!
 //! It reconnects after network failures. To avoid getting the account locked, it never retries a
 //! rejected login, even after a reboot, until the user has logged in interactively again.
+//!
+//! A *site* tunnel lets a remote site reach the daemons on this side. A *person* tunnel lets a
+//! user's commands reach the daemons on the remote side. In both, an `Entrance` is the loopback
+//! port that accepts connections, and a `Resolver` finds the daemon that a connection asks for.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -135,6 +139,7 @@ pub fn run(args: &TunnelArgs) -> Result<ExitCode, CommandError> {
         state,
     };
     keeper.state.cancel_forward(&keeper.ssh);
+    // Report that the service is ready.
     service_dir::announce(&args.host);
     let mut backoff = BACKOFF_MIN;
     loop {

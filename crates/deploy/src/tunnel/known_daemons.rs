@@ -96,6 +96,7 @@ impl KnownDaemons {
 
     /// Returns the addresses of the daemons on this host that could serve `destination`.
     pub fn local(&self, destination: &Destination) -> Vec<String> {
+        // `Authority` means any daemon that handles certificate requests, so every master matches.
         let masters = self.local_masters.iter().filter(|(name, _)| {
             *destination == Destination::Authority
                 || *destination == Destination::Project((*name).clone())
