@@ -1,8 +1,9 @@
 //! Limits a task's disk space and number of files. Both are measured while the task runs, and once
 //! more after it exits.
 //!
-//! Inputs do not count. A sandbox may be an overlayfs mount with the inputs in its read-only lower
-//! layer; `Sandbox::lower_bytes` returns an input's size in that layer.
+//! Inputs do not count. A sandbox (the task's working directory) may be an overlayfs mount with the
+//! inputs in its read-only lower layer; `Sandbox::lower_bytes` returns an input's size in that
+//! layer.
 
 use std::collections::{BTreeSet, HashMap};
 use std::ffi::CString;
@@ -115,9 +116,8 @@ impl DiskQuota {
             if kind != FileType::Directory {
                 match rustix::fs::statat(dir, &name, AtFlags::SYMLINK_NOFOLLOW) {
                     // In an overlayfs sandbox, a character device (a whiteout) marks a removed
-                    // input. Subtract the input's size from the usage. Otherwise renaming an input
-                    // would count against the quota, because a rename leaves a whiteout and a full
-                    // copy.
+                    // input, whose size is subtracted. This makes renames free: renaming a 1 GB
+                    // input leaves a copy (+1 GB) and a whiteout (-1 GB).
                     Ok(stat) if file_type(&stat) == FileType::CharacterDevice => {
                         usage.removed_input_bytes +=
                             path(b"").map_or(0, |removed| sandbox.lower_bytes(&removed));
@@ -167,6 +167,7 @@ impl DiskUsage {
             return;
         }
         // A sparse file is charged for its allocated blocks only.
+        // `st_blocks` is in units of 512 bytes.
         let bytes = stat.st_blocks as u64 * 512;
         let exempt_bytes = input_bytes.next_multiple_of(BLOCK_BYTES);
         self.bytes += bytes.saturating_sub(exempt_bytes);

@@ -1,6 +1,6 @@
 //! Restricts the files that a task can access, so that it cannot read Muster's keys (guarantee P8).
-//! The restriction applies from the task's first instruction, and also to files that the supervisor
-//! process opens for the task.
+//! The restriction applies from the task's first instruction. It also applies to files that the
+//! supervisor (the process that starts the task) opens on the task's behalf.
 //!
 //! Normally a task may access everything except the hidden paths. A confined task
 //! (`Protection::Confined`) may access only an allowlist.
@@ -49,7 +49,8 @@ pub(super) struct Restriction {
     hidden: Vec<PathBuf>,
     /// The paths that the process may access, except for their hidden parts.
     allowed: Vec<(PathBuf, Access)>,
-    /// The paths that the process may always access: its slot and its software.
+    /// The paths that the process may access even inside a hidden directory: its slot's directory
+    /// and its software.
     always_allowed: Vec<(PathBuf, Access)>,
     directory: PathBuf,
 }
@@ -64,7 +65,7 @@ pub(super) enum Access {
 }
 
 impl Restriction {
-    /// Returns the restrictions of a process that starts in `directory`.
+    /// Returns the restrictions of a process that starts in `working_dir`.
     pub fn new(
         rules: &FileAccess,
         always_allowed: Vec<(PathBuf, Access)>,

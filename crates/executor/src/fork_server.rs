@@ -77,7 +77,8 @@ struct RunningServer {
     process: ServerProcess,
     /// The number of times that the fork server has been restarted.
     generation: u32,
-    /// A symbolic link that gives the `slots` directory a short path.
+    /// A symbolic link that gives the `slots` directory a short path. Tasks reach their temporary
+    /// directories through it.
     slots_link: ShortLink,
 }
 
@@ -188,9 +189,9 @@ impl ForkServer {
         write_result
     }
 
-    /// Recreates missing directories, and restarts a dead fork server. `generation` is the
-    /// generation that the caller saw fail. If the generation has changed since, another caller has
-    /// already done the restart.
+    /// Recreates missing directories, and restarts a dead fork server. `generation` identifies the
+    /// fork server that the caller saw fail. For example, if two slots see generation 3 fail, the
+    /// first starts generation 4, and the second restarts nothing.
     fn repair(&self, generation: u32) -> io::Result<()> {
         let slots = self.config.state_dir.join("slots");
         create_directory(&slots)?;

@@ -73,8 +73,9 @@ struct Supervisor {
 }
 
 impl Supervisor {
-    /// Sends SIGKILL to the task's processes, then to the supervisor. With this order, the
-    /// supervisor can finish the cleanup if the fork server itself is killed halfway through.
+    /// Sends SIGKILL to the task's processes, then to the supervisor. The supervisor goes last
+    /// because the fork server may itself be killed halfway through. The supervisor is then still
+    /// alive, and can kill the remaining processes.
     fn kill(&self) {
         // Stop the supervisor first, so that it neither records the task as failed nor starts the
         // next task. Errors are ignored, because the supervisor may have exited already. Any
@@ -91,6 +92,7 @@ struct ForkServerLoop {
     /// when the pipe closes.
     _alive_writer: OwnedFd,
     alive_reader: OwnedFd,
+    /// The supervisors by slot index.
     supervisors: BTreeMap<u32, Supervisor>,
     /// In a batch job, suspends and resumes the tasks together with the job.
     relay: Option<SuspensionRelay>,
@@ -98,8 +100,8 @@ struct ForkServerLoop {
     /// them until they are mapped.
     uid: u32,
     gid: u32,
-    /// Caches the strongest confinement that works on this system, indexed by whether a user
-    /// namespace is allowed.
+    /// The strongest confinement that works on this system, once it has been probed. Index 0 is for
+    /// requests that forbid a user namespace, and index 1 for requests that allow it.
     confinement_cache: [Option<Confinement>; 2],
 }
 
@@ -184,8 +186,9 @@ impl ForkServerLoop {
         self.kill_orphans()
     }
 
-    /// Kills and reaps all descendants that no longer belong to a supervisor. The suspension
-    /// relay's helper process (`probe`) is spared.
+    /// Kills and reaps the task processes that were reparented to the fork server when their
+    /// supervisor died. These are all children except the supervisors and `probe`, the helper
+    /// process that detects a suspension of the batch job.
     fn kill_orphans(&self) -> io::Result<()> {
         loop {
             let mut orphans = process_tree::list_children()?;

@@ -113,6 +113,7 @@ impl FunctionServer {
         self.call_number = self.call_number.wrapping_add(1);
         self.answer_read = 0;
         self.cpu_time_before = sys::cpu_time(self.pid);
+        // A call is a 4-byte call number, a 4-byte length, and the arguments.
         self.unsent.clear();
         self.unsent.extend(self.call_number.to_le_bytes());
         // The cast cannot truncate, because arguments are limited to far less than `u32::MAX`
@@ -163,6 +164,7 @@ impl FunctionServer {
         if self.answer == REFUSAL {
             return CallState::Refused;
         }
+        // `a` to `d` are the bytes of the call number, which the server echoes.
         let [a, b, c, d, code @ .., reusable_flag] = self.answer;
         if u32::from_le_bytes([a, b, c, d]) != self.call_number || !self.unsent.is_empty() {
             return CallState::Failed;

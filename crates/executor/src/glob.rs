@@ -10,8 +10,8 @@ pub use path_pattern::{PathPattern, SEARCH_STEPS_MAX, SearchError};
 use muster_proto::RelPath;
 use muster_proto::task::{OutputFile, OutputNeed};
 
-/// Returns the `OutputNeed` that a client sends for an output pattern. Patterns are optional, which
-/// means that they may match nothing.
+/// Returns the `OutputNeed` (whether an output must exist) that a client sends for a pattern. This
+/// is normally `Optional`, because a pattern may match nothing.
 ///
 /// The exception is a pattern with a wildcard directory, such as `out/*/stats`, which is sent as
 /// `Present` (must exist). Older workers expand wildcards only in the last component. With
@@ -24,8 +24,9 @@ pub fn declared_need(pattern: &str) -> OutputNeed {
     }
 }
 
-/// Returns the `OutputNeed` that the worker applies to an output, undoing the compatibility
-/// encoding in [`declared_need`].
+/// Returns the `OutputNeed` that the worker applies to an output. A pattern such as `out/*/stats`
+/// is treated as `Optional`, because [`declared_need`] sends `Present` only for the sake of older
+/// workers.
 pub(super) fn effective_need(output: &OutputFile) -> OutputNeed {
     if output.need == OutputNeed::Present && has_wildcard_directory(output.name.as_str()) {
         OutputNeed::Optional
@@ -40,9 +41,11 @@ pub fn has_wildcard_directory(name: &str) -> bool {
         .is_some_and(|(directory, _)| is_pattern(directory))
 }
 
-/// Returns the path whose parent directories are created before the task starts. A pattern is
-/// truncated after its first `*` or `?`, so `out/*/stats` becomes `out/*`. Brackets are kept,
-/// because they are common in real directory names such as `run[1]`.
+/// Returns the path whose parent directories are created before the task starts. For `out/*/stats`
+/// this is `out/*`, so only `out` is created.
+///
+/// The name is cut after the first `*` or `?`, but not at a bracket, because brackets are common in
+/// real directory names such as `run[1]`. The name of a `Required` output is taken literally.
 pub(super) fn name_to_prepare(output: &OutputFile) -> RelPath {
     let name = output.name.as_str();
     name.find(['*', '?'])

@@ -4,8 +4,8 @@
 //!
 //! On the worker's host, the same path may be a different directory or may not exist. The
 //! submitting `muster` command therefore creates a marker: a private directory on the same file
-//! system, out of the tasks' sight. A worker that finds the marker knows that it shares the user's
-//! file system.
+//! system, in a place where tasks do not see it. A worker that finds the marker knows that it
+//! shares the user's file system.
 
 pub(super) mod claim;
 

@@ -49,7 +49,9 @@ impl<'a> InputTree<'a> {
         {
             archives.entry(&input.name).or_default().push(input);
         }
-        // `made_inputs` come from other tasks. Their `overlay` is a merge of files, not a mount.
+        // Cache nothing if other tasks' outputs (`made_inputs`) are merged into the sandbox, or if
+        // an archive is unpacked at the top of the sandbox (`HERE`). The field `overlay` requests
+        // such a merge, and is unrelated to overlay mounts.
         let has_overlay = run
             .made_inputs
             .iter()
@@ -123,6 +125,7 @@ impl<'a> InputTree<'a> {
             ..input.clone()
         };
         for input in &self.archives {
+            // `&Some` keeps every entry of the archive, under its own name.
             let unpacked = unpack_archive(store, run, dir, &with_destination(input), &Some)?;
             names.extend(unpacked.names);
             directories.extend(unpacked.directories);
@@ -137,7 +140,8 @@ impl<'a> InputTree<'a> {
 }
 
 impl RunSpec {
-    /// Returns how many bytes of copying an overlay would save each slot for this run.
+    /// Returns the size of the inputs that slots could share through an overlay mount instead of
+    /// copying them. Returns 0 if a mount is impossible or not worthwhile.
     pub fn overlay_bytes(&self) -> u64 {
         if !self.allows_overlay() || self.software.is_some() {
             // Runs with a software package are excluded, because Apptainer may be a setuid program,

@@ -110,6 +110,7 @@ mod tests {
     fn finds_newest_sandbox_and_removes_expired_ones() {
         let dir = tempfile::tempdir().expect("the directory is created");
         let later = wall_ms() + 1_000_000;
+        // Only `3-5` (task 3, expired in 1970) is removed. The other three directories remain.
         for name in [
             "3-5".to_owned(),
             format!("3-{later}"),

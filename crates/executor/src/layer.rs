@@ -91,9 +91,9 @@ pub(super) fn choose_files(
         .unwrap_or_default()
 }
 
-/// Returns an input's path relative to the sandbox root. The working directory is `levels`
-/// directories below the root, so that an input such as `../a` stays inside the sandbox. With one
-/// level, `../a` becomes `a`, and `b` becomes `here/b`.
+/// Returns an input's path relative to the sandbox root. The working directory is nested in
+/// `levels` directories named `here`, so that an input such as `../a` stays inside the sandbox. At
+/// depth 1, `../a` becomes `a`, and `b` becomes `here/b`.
 pub(super) fn path_from_sandbox_root(name: &RelPath, levels: usize) -> Option<PathBuf> {
     let work = OsStr::from_bytes(WORK_DIR.to_bytes());
     let mut path: PathBuf = (0..levels).map(|_| work).collect();

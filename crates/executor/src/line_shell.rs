@@ -31,6 +31,7 @@ pub(super) fn use_bash(args: &mut Vec<Cow<'_, [u8]>>, location: BashLocation) ->
     let shell: &[&'static str] = match location {
         BashLocation::Host if sh_expands_escapes() => &["bash", "--norc", "-O", "xpg_echo", "-c"],
         BashLocation::Host => &["bash", "--norc", "-c"],
+        // These arguments run bash if the image has it, and `sh` otherwise.
         BashLocation::Image => &BASH_OR_SH,
     };
     let shell = shell.iter().map(|arg| Cow::Borrowed(arg.as_bytes()));

@@ -67,6 +67,7 @@ mod tests {
     fn reads_a_bounded_chunk_from_the_requested_offset() {
         let slot = tempfile::tempdir().expect("a temporary directory is created");
         let contents: Vec<u8> = (0..OUTPUT_CHUNK_BYTES_MAX + 10).map(|n| n as u8).collect();
+        // A slot stores its task's standard output in the file `out`.
         fs::write(slot.path().join("out"), &contents).expect("the file is written");
         let read_from = |from| {
             read_output(slot.path(), &OutputSource::Stdout, from).expect("the output can be read")
@@ -87,6 +88,7 @@ mod tests {
         let secret = temp_dir.path().join("secret");
         fs::write(&secret, "secret").expect("the file is written");
         let slot = temp_dir.path().join("0");
+        // In a slot, `box` is the sandbox and `err` holds the task's standard error.
         let sandbox = slot.join("box");
         fs::create_dir_all(sandbox.join("dir")).expect("the sandbox entry is created");
         fs::write(sandbox.join("dir/log"), "step 1").expect("the file is written");

@@ -24,7 +24,8 @@ use muster_store::content::EntryLocation;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// The maximum frame length. It fits the largest task, whose inputs are listed up to three times.
+/// The maximum frame length. It is four times the size of the largest task, because a run may list
+/// each of the task's inputs up to three times.
 pub const FRAME_BYTES_MAX: usize = 4 * muster_proto::limits::TASK_FRAME_BYTES_MAX;
 /// The maximum number of runs queued in a supervisor. Sending more is a protocol error.
 pub const RUNS_QUEUED_MAX: usize = 1_024;
@@ -35,7 +36,8 @@ pub enum ToSupervisor {
     /// Sets the shared settings for all following runs, until the next `Shared` message.
     Shared(Arc<SharedSpec>),
     /// Start this run when all earlier runs have ended. Each run is answered by one
-    /// [`FinishedRun`]. Answers arrive in order, except for runs that are cancelled or recalled.
+    /// [`FinishedRun`]. Answers arrive in order, except for runs that `Cancel` or `Recall` removes
+    /// from the queue.
     Run(Box<RunSpec>),
     /// Terminate this run, or drop it if it has not started. Ignored if it has already ended.
     Cancel {
@@ -46,7 +48,8 @@ pub enum ToSupervisor {
     /// Terminate this run with [`ExitReason::Stopped`] and collect its outputs, or drop it if it
     /// has not started. Ignored if it has already ended.
     Stop { run_id: u64 },
-    /// Drop this run with [`ExitReason::Recalled`]. Ignored if it has started.
+    /// Take this run back from the queue. It finishes with [`ExitReason::Recalled`]. Ignored if it
+    /// has started.
     Recall { run_id: u64 },
     /// Delete the cached input copies that no run is using, because the disk is full.
     DropIdleCopies,
@@ -119,7 +122,8 @@ pub struct RunSpec {
     pub small_inputs: Vec<(Digest, EntryLocation)>,
     /// The maximum total size of the outputs returned in [`FromSupervisor::SmallOutputs`].
     pub small_output_bytes_max: u64,
-    /// Files that are moved into the sandbox from the shared `direct_dir`.
+    /// Inputs that bypass the content store. They are moved into the sandbox from
+    /// `SharedSpec::direct_dir`.
     pub direct_inputs: Vec<DirectInput>,
     /// Inputs produced by other tasks. They take precedence over archive entries in `inputs` with
     /// the same names.
@@ -193,6 +197,7 @@ pub struct SharedSpec {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunInPlace {
     pub attempt_no: muster_proto::AttemptNo,
+    /// The user's directory and resource limits.
     pub place: InPlace,
     /// A name for the task, the same for all its attempts.
     pub task: String,

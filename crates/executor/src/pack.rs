@@ -1,5 +1,5 @@
-//! Builds an archive of the task outputs that are not returned as separate files: symbolic links,
-//! directories, and regular files when there are too many of them.
+//! Builds the *pack*: one archive with all outputs of a task that are not returned as separate
+//! files. These are symbolic links, directories, and regular files when there are too many of them.
 
 use std::io::{self, BufWriter, Read};
 use std::os::fd::{AsFd, BorrowedFd};
@@ -14,14 +14,14 @@ use rustix::fs::{AtFlags, Mode, OFlags};
 use super::collect_outputs;
 use super::remove_tree;
 
-/// An output archive that is being written in a slot's directory.
+/// A pack that is being written in a slot's directory.
 pub(super) struct OutputPack<'a> {
     slot: BorrowedFd<'a>,
     archive: Option<ArchiveWriter<BufWriter<SparseWriter>>>,
 }
 
 impl<'a> OutputPack<'a> {
-    /// Prepares an archive. Its file is created when the first entry is added.
+    /// Prepares a pack. Its file is created when the first entry is added.
     pub fn new(slot: BorrowedFd<'a>) -> Self {
         let archive = None;
         Self { slot, archive }
@@ -50,7 +50,7 @@ impl<'a> OutputPack<'a> {
         self.archive()?.add_link(name, target, attributes)
     }
 
-    /// Moves the archive into the store. Returns `None` if nothing was added.
+    /// Moves the pack into the content store. Returns `None` if nothing was added.
     pub fn finish(self, store: &ContentStore) -> io::Result<Option<FileRef>> {
         let Some(archive) = self.archive else {
             return Ok(None);
@@ -78,6 +78,6 @@ impl<'a> OutputPack<'a> {
     }
 }
 
-/// Name of the archive within the slot.
+/// The pack's file name within the slot's directory.
 const PACK_FILE: &str = "pack";
 const PACK_FILE_C: &std::ffi::CStr = c"pack";

@@ -11,8 +11,9 @@ use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 
 use rustix::process::Pid;
 
-/// Returns the filters among `processes`. A process that handles SIGTERM is assumed to save a
-/// checkpoint. A filter is any other process that is downstream of such a process in a pipeline.
+/// Returns the filters among `processes`. In `simulate | grep x | tee log`, `simulate` handles
+/// SIGTERM, so it is assumed to save a checkpoint. `grep` and `tee` are filters, because they read
+/// its output, directly or indirectly, and save no checkpoint themselves.
 pub(super) fn find_filters(processes: &[Pid]) -> Vec<Pid> {
     if processes.len() < 2 {
         return Vec::new();

@@ -35,8 +35,8 @@ use super::slot_trees::TreeDirectories;
 use super::unpack::{DirectoryAttributes, Selection, UnpackError, Unpacked, Unpacker};
 use super::{collect_outputs, direct_files};
 
-/// The name prefix of internal inputs for function calls. Only the function server opens them, and
-/// never for writing.
+/// The name prefix of internal inputs for function calls. They are safe to hard-link, because only
+/// the long-lived process that executes the calls opens them, and never for writing.
 const SERVER_PREFIX: &str = ".muster-";
 
 /// Identifies a file in the store by its digest and by whether it is data or a program.
@@ -183,6 +183,9 @@ impl Sandbox {
 
     /// Unpacks the archived parts of other tasks' outputs. Their separate files have already been
     /// placed.
+    ///
+    /// An input with an `overlay` (unrelated to overlay mounts) is unpacked into a staging
+    /// directory, and then moved over the sandbox's other files.
     fn place_made_inputs(
         &self,
         store: &ContentStore,
@@ -263,8 +266,10 @@ impl Sandbox {
     /// may then delete its link, so this check looks at the store's files, not at the sandbox.
     ///
     /// The check costs two system calls per file, one of which repairs the permissions. Files that
-    /// the store still considers verified ("sealed") are not hashed. Other files are hashed if
-    /// their metadata has changed, or if their timestamp is too recent to reveal a change.
+    /// the store still considers verified ("sealed") are not hashed. Any other file is hashed if
+    /// its metadata has changed. It is also hashed if its timestamp is within a clock tick of
+    /// `staged_ms` or later, because a second write in the same tick leaves the timestamp
+    /// unchanged.
     pub fn find_corrupted_inputs(&mut self, store: &ContentStore, staged_ms: u64) -> Vec<Digest> {
         let links = &mut self.store_links;
         let modified_links = links
@@ -280,6 +285,7 @@ impl Sandbox {
             let _ = store.repair_permissions(*digest, *usage);
         }
         let is_suspect = |(object_key, before): &(&ObjectKey, &Option<Stamp>)| {
+            // The key is the file's digest and its `FileUse`.
             if store.is_sealed(object_key.0, object_key.1) {
                 return false;
             }
@@ -319,7 +325,7 @@ impl Sandbox {
         let is_small = bytes <= COPIED_BYTES_MAX;
         let result = match input.kind {
             _ if is_small => store.checkout(digest, &name, CheckoutMode::Copy, usage),
-            // The overlay already provides the file.
+            // The overlay mount already provides the file.
             InputKind::File(_) if overlay_inputs.has_files => {
                 let stamp = store.stamp(digest, usage);
                 self.store_links.linked.insert((digest, usage), stamp);
@@ -374,8 +380,9 @@ impl Sandbox {
     /// Normally the task gets an exclusive link, which means that no other run uses the store's
     /// file meanwhile.
     ///
-    /// The task gets a private copy in three cases: the file is in use, an earlier task overwrote
-    /// the file, or the file is data that other stores share.
+    /// The task gets a private copy in three cases: another run is using the file, an earlier task
+    /// overwrote it, or it is a data file that has other hard links, for example from another
+    /// store.
     fn place_exclusively(
         &mut self,
         store: &ContentStore,
@@ -419,7 +426,8 @@ impl Sandbox {
     }
 }
 
-/// Applies `umask` to the inputs that other tasks produced, restoring their original permissions.
+/// Applies `umask` to those outputs of other tasks that were recorded with default permissions. For
+/// example, mode 666 becomes 644 with umask 022.
 fn mask_made_input_modes(run: &RunSpec, umask: Mode) -> Cow<'_, RunSpec> {
     if run.made_inputs.is_empty() {
         return Cow::Borrowed(run);

@@ -30,8 +30,8 @@ pub(super) struct PrivateCopies {
     slot: OwnedFd,
     dir: OwnedFd,
     copies: BTreeMap<CopyKey, PrivateCopy>,
-    /// The copies that were removed after a single use. If such a copy is needed again, it is
-    /// marked as reused and then kept.
+    /// The keys of copies that were removed after a single use. If the same input is needed again,
+    /// its new copy starts with `is_reused` set, so that `remove_used_once` keeps it.
     used_once: BTreeSet<CopyKey>,
     run_count: u64,
 }
@@ -60,7 +60,7 @@ impl CopyKey {
 
 struct PrivateCopy {
     bytes: u64,
-    /// The last run that used the copy.
+    /// The value of `run_count` when the copy was last used.
     last_run: u64,
     /// Whether more than one run has used the copy.
     is_reused: bool,
@@ -133,7 +133,7 @@ impl PrivateCopies {
 
     /// Removes the copies that the last run has changed, then evicts the least recently used copies
     /// until the limits are met. The caller must then empty the sandbox and call
-    /// [`mark_returned_as_idle`](Self::record_attributes).
+    /// `mark_returned_as_idle`.
     pub fn reclaim(&mut self) -> io::Result<()> {
         if self.copies.is_empty() {
             return Ok(());
@@ -173,8 +173,9 @@ impl PrivateCopies {
         Ok(())
     }
 
-    /// Removes the copies that only one earlier run has used. Most inputs are never reused, and
-    /// freeing their memory promptly makes the next copy cheaper to write.
+    /// Removes the copies that a single earlier run used and the latest run did not. Most inputs
+    /// are never reused, and freeing their page cache promptly makes the next copy cheaper to
+    /// write.
     fn remove_used_once(&mut self) -> io::Result<()> {
         if self.used_once.len() > USED_ONCE_MAX {
             self.used_once.clear();

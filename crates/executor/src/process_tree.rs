@@ -253,6 +253,8 @@ mod tests {
 
     #[test]
     fn both_tables_list_a_grandchild_after_its_parent() {
+        // The inner shell prints its PID and waits for input. The trailing `:` makes the outer
+        // shell fork it instead of using `exec`.
         let mut shell = Command::new("sh")
             .args(["-c", "sh -c 'echo $$; read line'; :"])
             .stdin(Stdio::piped())

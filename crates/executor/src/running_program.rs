@@ -35,7 +35,8 @@ pub(super) struct RunningProgram {
     pub survivors_kill_at: Option<Time>,
     /// The names of some processes that outlived the program and were killed.
     pub killed_processes: Vec<String>,
-    /// Whether the supervisor also received an external SIGTERM.
+    /// Whether the supervisor received an external SIGTERM, that is, one that Muster did not send.
+    /// A batch system sends it to all processes of a job that it ends.
     pub has_external_sigterm: bool,
     /// Whether the task ran a shell pipeline with filters such as `tee`. An external SIGTERM kills
     /// the filters before they have written all output.
@@ -51,7 +52,8 @@ pub(super) struct RunningProgram {
 
 /// The state of stopping a program: first SIGTERM, then SIGKILL at `kill_at`.
 pub(super) struct Stop {
-    /// `None` if the signal was external, in which case the program's own exit status is reported.
+    /// Why the supervisor stops the program. `None` if the program has already exited and only its
+    /// remaining processes are stopped; its own exit status is then reported.
     pub reason: Option<ExitReason>,
     pub kill_at: Time,
     /// Whether the program has been sent SIGTERM.
@@ -219,8 +221,8 @@ impl RunningProgram {
                 .is_some_and(|code| CRASH_SIGNALS.contains(&(code - 128)))
     }
 
-    /// Call this when a function server has exited without answering. Replaces exit code 0 with a
-    /// failure.
+    /// Replaces exit code 0 with a failure. Call this when a process that executes function calls
+    /// has exited without answering the current call.
     pub fn fail_if_unanswered(&mut self) {
         if let Some((Ok(code @ 0), _)) = &mut self.exit {
             *code = EXIT_CODE_UNANSWERED;

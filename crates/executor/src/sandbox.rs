@@ -3,6 +3,9 @@
 //! The sandbox root is `box/`. Large input files and unpacked input directories (trees) can be
 //! provided by an overlay mount on the root, called the layer.
 //!
+//! A `CleanMark` is set on a directory after it has been cleaned, and stays valid until the
+//! directory changes. This saves listing the directory after every task.
+//!
 //! ```text
 //! slots/0/           the slot
 //!         box/       the sandbox: the working directory of tasks
@@ -52,8 +55,10 @@ pub(super) struct Sandbox {
     pub(super) work: OwnedFd,
     /// The depth of the working directory below the sandbox root.
     levels: usize,
+    /// The absolute path of the sandbox root.
     path: String,
-    /// Valid while the slot's directory is known to contain no stray entries.
+    /// Valid while the slot's directory contains no stray entries. In calls to this mark, the empty
+    /// name `c""` means the slot's directory itself.
     clean_slot: CleanMark,
     /// Valid while the sandbox root is known to be empty.
     clean_root: CleanMark,
@@ -199,12 +204,12 @@ impl Sandbox {
         if lower_trees.len() < trees.len() {
             return Ok(OverlayInputs::default());
         }
-        // Exclude files in any tree, because a tree that is not mounted is copied together with its
-        // large files.
+        // Choose the large files that belong to no tree. A file in a tree is placed together with
+        // that tree, whether the tree is mounted or copied.
         let all_trees = InputTree::find_all(run);
         let files = layer::choose_files(store, run, &all_trees, levels);
-        // Skip the overlay if any large file needs a private copy, because a copy cannot be
-        // hard-linked into an overlay.
+        // There are large files, but none was chosen, so they need private copies. Those copies are
+        // hard-linked into the sandbox, which is impossible once an overlay is mounted on it.
         if files.is_empty() && !layer::large_inputs(run, &all_trees).is_empty() {
             return Ok(OverlayInputs::default());
         }

@@ -65,7 +65,8 @@ use super::sys;
 use super::usage_watch::UsageWatch;
 use crate::in_place::claim::Heartbeat;
 
-/// Runs a supervisor, in a process just forked from the fork server, until the worker closes `link`.
+/// Runs a supervisor until the worker closes `link`. The process has just been forked from the fork
+/// server, the worker's helper process that starts all supervisors.
 pub(super) fn run_supervisor(
     request: &StartSupervisor,
     confinement: Confinement,
@@ -105,8 +106,8 @@ struct SlotSupervisor<'a> {
     /// The function server, which is kept running between calls.
     server: Option<FunctionServer>,
     sandbox: Sandbox,
-    /// The heartbeat file with which the last in-place run claimed the user's directory, kept for
-    /// reuse.
+    /// The file with which the last in-place run kept other attempts out of the user's directory.
+    /// The next in-place run reuses it.
     heartbeat: Option<Heartbeat>,
     streams: Streams,
     space: SpaceWatch,
@@ -196,9 +197,9 @@ impl<'a> SlotSupervisor<'a> {
     fn serve(&mut self) -> io::Result<()> {
         loop {
             while let Some(run) = self.queue.pop_front() {
-                // A result that is logged for crash recovery is useless without its files. Set the
-                // in-memory limit to 0 for such a run, so that even small outputs are written to
-                // disk.
+                // Small outputs normally go to the worker in memory, and would be lost in a crash.
+                // A result that is logged for crash recovery is useless without them, so a limit of
+                // 0 forces them to disk.
                 let is_logged = run.call.is_none() && self.results.is_open();
                 self.store.begin_attempt(
                     &run.small_inputs,
@@ -284,9 +285,9 @@ impl<'a> SlotSupervisor<'a> {
             Ok(()) => self.prepare_software(run)?,
             Err(reason) => Err(reason),
         };
-        // Arming the guard lets the supervisor survive the fork server, so that it can kill the
-        // task. Arm it as late as possible, because there is nothing to kill until a program
-        // starts.
+        // An idle supervisor dies with the fork server. Once the guard is armed, it survives
+        // instead, so that it can kill the task. Arm it only now, because there is nothing to kill
+        // until a program starts.
         self.guard.arm()?;
         let start_result = software.and_then(|software| {
             let checkpoint_before = self.begin_checkpointed_attempt(run, self.sandbox.dir())?;
@@ -566,6 +567,7 @@ impl<'a> SlotSupervisor<'a> {
         let mut saved =
             (checkpoint_action == CheckpointAction::Snapshot).then(|| self.prepare_snapshot(run));
         if checkpoint_action == CheckpointAction::CutShort {
+            // The program did not finish saving its state, so the files may be incomplete.
             self.sandbox.roll_back_checkpoint_files(&self.store, run);
         }
         if may_have_outputs && run.in_place.is_none() {

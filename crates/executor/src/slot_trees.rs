@@ -28,7 +28,8 @@ pub(super) const SLOT_TREES_DIR: &CStr = c"trees";
 /// The trees of one slot.
 #[derive(Default)]
 pub(super) struct SlotTrees {
-    /// The trees in the idle directory, with the most recently used tree last.
+    /// The trees that wait in `SLOT_TREES_DIR` for a later attempt, with the most recently used
+    /// tree last.
     idle: Vec<SlotTree>,
     /// The trees in the sandbox.
     placed: Vec<SlotTree>,
@@ -105,6 +106,7 @@ impl SlotTrees {
         dirs: TreeDirectories<'_>,
     ) -> Result<SlotTree, ExitReason> {
         let to_exit_reason = |error| staging_failure(tree.name, &error);
+        // Drop the idle trees if the new tree would take more than half of the free space.
         if free_bytes(dirs.slot).map_err(to_exit_reason)? < tree.bytes().saturating_mul(2) {
             self.drop_idle(dirs.slot).map_err(to_exit_reason)?;
         }

@@ -336,8 +336,12 @@ const BASH: &str = "/bin/bash";
 const ACTIVATE_SCRIPT: &str = r#"if [ -f "$0/bin/activate" ]; then . "$0/bin/activate"; else PATH=$0/bin:$PATH; fi
 if [ -f "$0/pyvenv.cfg" ] && [ "$VIRTUAL_ENV" != "$0" ]; then PATH=$0/bin:${PATH#"$VIRTUAL_ENV/bin:"}; export VIRTUAL_ENV="$0"; fi
 export PATH; exec "$@""#;
-/// A script that runs its arguments in the image `$0`. The container gets the whole sandbox
-/// (including inputs such as `../ref`), `TMPDIR`, and the driver for the task's GPUs.
+/// A script that runs its arguments in the image `$0`. It first rejects a squashfs file (magic
+/// `hsqs`) that holds a conda environment instead of an image.
+///
+/// The container gets `TMPDIR`, the driver for the task's GPUs, and the whole sandbox, including
+/// inputs such as `../ref`. The working directory may be nested in directories named `here`, so the
+/// script strips those to find the sandbox root, `$top`.
 const RUN_IN_IMAGE_SCRIPT: &str = r#"hint=
 if [ "$(head -c 4 "$0" | tr -d '\0')" = hsqs ]; then
   hint="; a squashfs of conda-pack is no image: pack the environment as tar.gz"

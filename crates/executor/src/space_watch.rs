@@ -18,7 +18,8 @@ pub(super) struct SpaceWatch {
     last_decrease_bytes: u64,
     /// The highest free space measured during this run.
     free_bytes_max: u64,
-    /// Whether free space has run short, or fallen below half of `free_bytes_max`.
+    /// Whether free space has become low (`DiskSpace::is_short`), or fallen below half of
+    /// `free_bytes_max`.
     has_shrunk: bool,
 }
 
@@ -44,8 +45,8 @@ impl SpaceWatch {
         self.has_shrunk
     }
 
-    /// Estimates how many bytes the run wrote to fill the disk. Returns 0 unless free space has
-    /// shrunk significantly.
+    /// Estimates how many bytes the run wrote, assuming that it filled the disk: all the space that
+    /// was free before. Returns 0 unless `has_shrunk` is set.
     pub fn filled_bytes(&self) -> u64 {
         if self.has_shrunk {
             self.free_bytes_max
@@ -81,9 +82,13 @@ mod tests {
     fn only_a_disk_that_recovers_from_running_out_counts_as_full() {
         // Three samples of free space out of 100, and whether the third implies a full disk.
         for (free, expected) in [
+            // Space falls fast to a low level, then reappears.
             ([30, 5, 90], true),
+            // Space does not reappear.
             ([30, 5, 5], false),
+            // Space falls too slowly to have run out.
             ([9, 8, 90], false),
+            // Space is never low.
             ([90, 30, 90], false),
         ] {
             let mut watch = SpaceWatch::default();

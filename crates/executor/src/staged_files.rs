@@ -13,7 +13,8 @@ use rustix::io::Errno;
 #[derive(Debug, Default)]
 pub(super) struct StagedFiles {
     inputs: HashMap<Vec<u8>, FileStamp>,
-    /// The paths that were overwritten or deleted after staging, when a checkpoint was restored.
+    /// The paths that an earlier attempt wrote or deleted. Restoring its checkpoint repeats those
+    /// changes after staging.
     restored: HashSet<Vec<u8>>,
     /// Input directories provided by an overlay mount. Their entries are looked up on demand, so
     /// that they need not be recorded for each run.
@@ -45,14 +46,13 @@ impl LowerTree {
 /// Attributes that change when a file is written, replaced or made executable.
 #[derive(Clone, Debug)]
 pub(super) struct FileStamp {
-    /// The device number and the inode number.
     inode: (u64, u64),
     mode: u32,
     bytes: i64,
-    /// The mtime, as seconds and nanoseconds.
+    /// Seconds and nanoseconds.
     modified: (i64, i64),
-    /// The ctime. `None` for a hard-linked file, because adding or removing any of its links also
-    /// changes the ctime.
+    /// `None` for a hard-linked file, because adding or removing any of its links also changes the
+    /// ctime.
     changed: Option<(i64, i64)>,
 }
 

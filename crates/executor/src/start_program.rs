@@ -41,7 +41,7 @@ pub(super) struct ProgramContext<'a> {
     /// The paths of the sandbox and of the temporary directory. `None` for a run in the user's own
     /// directory.
     pub sandbox: Option<(&'a str, &'a str)>,
-    /// The software in which the program runs.
+    /// The packed environment or container image in which the program runs.
     pub software: Option<&'a Software>,
 }
 
@@ -116,8 +116,9 @@ impl ProgramStarter {
             .is_some_and(Restriction::scopes_signals);
         let limits = run.in_place.as_ref().map(|run| run.place.limits.as_slice());
         let settings = ProcessSettings {
-            // A sandbox is already the current directory, and a restriction sets the directory
-            // itself.
+            // Only an unrestricted run in the user's directory has to change directory here. A
+            // sandbox is already the current directory, and applying a file access restriction
+            // enters the directory.
             dir: (context.sandbox.is_none() && restriction.is_none()).then_some(context.dir),
             restriction: restriction.as_ref(),
             umask: context.umask,
@@ -149,7 +150,8 @@ impl ProgramStarter {
         }
     }
 
-    /// Returns the run's command line, with `SLOT_MARK` replaced by this slot's number.
+    /// Returns the run's command line, with the placeholder `SLOT_MARK` replaced by this slot's
+    /// number.
     fn expand_arguments<'a>(&self, run: &'a RunSpec) -> Vec<Cow<'a, [u8]>> {
         let args = run.program().iter().map(|arg| {
             if arg.contains(SLOT_MARK) {
@@ -235,6 +237,7 @@ impl ProgramStarter {
         for arg in args {
             argv.push(&[arg]).map_err(invalid_input)?;
         }
+        // The three arguments of `execve`. The first array holds only the program's path.
         let pointers = [&file, &argv, environment].map(CStrings::pointers);
         // SAFETY: all three arrays are null-terminated and point to NUL-terminated strings that
         // outlive the call.

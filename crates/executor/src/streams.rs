@@ -159,10 +159,12 @@ pub(super) fn is_truncated(stream: &CapturedStream, run: &RunSpec) -> bool {
         || stream.file.is_none() && stream.bytes > stream.tail.len() as u64
 }
 
-/// Returns whether a stream is too long. There are two limits. The first is the run's own limit.
+/// Returns whether a stream exceeds the run's own limit, or threatens to fill the disk that holds
+/// `fd`.
 ///
-/// The second keeps a task that prints endlessly from filling the disk. Once a stream has passed
-/// the constant `STREAM_BYTES_MAX`, it may not exceed the free space on the disk that holds `fd`.
+/// A stream threatens the disk if it is larger than both the fixed threshold `STREAM_BYTES_MAX` and
+/// the remaining free space. This stops a task that prints endlessly, even if its run has a high
+/// limit.
 fn is_too_long(bytes: u64, run: &RunSpec, fd: BorrowedFd<'_>) -> io::Result<bool> {
     Ok(bytes > run.stream_bytes_max || bytes > STREAM_BYTES_MAX && bytes > free_bytes(fd)?)
 }
@@ -216,7 +218,8 @@ impl StreamFile {
         } else {
             self.store_file(store, slot, &file_stat).map(Some)
         };
-        // Reuse the file only if it fit in the tail, was not tampered with, and can be emptied.
+        // Reuse the file only if its whole contents fit in `tail`, the task has not tampered with
+        // it, and it can be emptied.
         let is_replaced = head_bytes > 0
             || !self.is_unchanged(slot, &file_stat)
             || (bytes > 0 && rustix::fs::ftruncate(&self.file, 0).is_err());
@@ -249,6 +252,7 @@ impl StreamFile {
         }
         let path = format!("/proc/self/fd/{}", self.file.as_raw_fd());
         let imported = store.import(path.as_ref());
+        // Only the digest is needed.
         Ok(imported?.0)
     }
 

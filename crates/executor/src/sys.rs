@@ -494,8 +494,8 @@ pub(super) fn take_sigterm_sender() -> Option<i32> {
     }
 }
 
-/// Pins this supervisor to `processors`. An empty list restores the affinity of the fork server,
-/// which is the affinity of the batch job.
+/// Pins this process to the CPUs in `processors`. An empty list restores the parent process's
+/// affinity, which is the affinity of the batch job.
 pub(super) fn set_cpu_affinity(processors: &[u32]) -> io::Result<()> {
     let mut set = if processors.is_empty() {
         rustix::thread::sched_getaffinity(rustix::process::getppid())?

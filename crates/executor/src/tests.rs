@@ -1,6 +1,6 @@
-//! Shared fixtures for the executor's tests, which start real fork servers, slot supervisors and
-//! tasks. To get a fork server, a test runs this test binary again with only
-//! [`fork_server_process`] selected.
+//! Shared fixtures for the executor's tests, which start real processes: a fork server, the
+//! supervisor that it forks for each slot, and the tasks that the supervisors run. To get a fork
+//! server, a test runs this test binary again with only [`fork_server_process`] selected.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -52,7 +52,8 @@ fn worker_process() {
     let Some(index) = argv.iter().position(|arg| arg == WORKER) else {
         return;
     };
-    // After `WORKER` come the directory, marker and confinement index, each preceded by `--skip`.
+    // From `index` on, the arguments are `WORKER --skip DIR --skip MARKER --skip N`, where `N` is
+    // an index into `CONFINEMENTS`.
     let confinement = CONFINEMENTS[argv[index + 6]
         .parse::<usize>()
         .expect("the confinement index is a number")];
@@ -64,7 +65,7 @@ fn worker_process() {
     supervisor.receive();
 }
 
-/// Two confinements to test: the strongest, and the default for an unprivileged user.
+/// Two ways to isolate tasks: the strongest, and the default for an unprivileged user.
 const CONFINEMENTS: [Confinement; 2] = [Confinement::MountNamespace, Confinement::Subreaper];
 
 /// Returns every confinement that is available to the current user.
@@ -110,6 +111,7 @@ impl World {
 
     fn at(root: PathBuf, confinement: Confinement) -> Self {
         let fork_server = test_binary_command("tests::fork_server_process", &[FORK_SERVER]);
+        // `true` allows a user namespace.
         Self::with_command(root, fork_server, confinement, true)
     }
 
@@ -245,7 +247,8 @@ impl Supervisor {
         }
     }
 
-    /// Returns the next result, without its list of undeclared files.
+    /// Returns the next result. Its `dropped_files` omits the files that were dropped only because
+    /// no output names them.
     fn receive_result(&mut self) -> FinishedRun {
         match self.receive() {
             Some(FromSupervisor::Finished(mut finished)) => {

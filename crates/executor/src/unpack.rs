@@ -71,9 +71,10 @@ pub(super) struct DirectoryAttributes {
 /// Maps an entry's name to the name under which it is unpacked, or to `None` to skip the entry.
 pub(super) type Selection<'a> = &'a dyn Fn(RelPath) -> Option<RelPath>;
 
-/// Unpacks an archive into the directory `name` of `sandbox`, or into the sandbox itself if the name is empty.
+/// Unpacks an archive into a directory of a sandbox.
 pub(super) struct Unpacker<'a> {
     sandbox: BorrowedFd<'a>,
+    /// The target directory, relative to `sandbox`. `HERE` means the sandbox itself.
     name: &'a RelPath,
     select: Selection<'a>,
     umask: Mode,
@@ -104,7 +105,8 @@ impl<'a> Unpacker<'a> {
         Self { select, ..self }
     }
 
-    /// Applies `umask` to entries with default permissions, such as the entries of output archives.
+    /// Applies `umask` to entries with the modes 666 and 777, which archives of task outputs use to
+    /// mean "default permissions".
     pub fn with_umask(self, umask: Mode) -> Self {
         Self { umask, ..self }
     }
@@ -380,7 +382,8 @@ impl EntryExtensions {
                 b"path" => self.name = Some(extension.value_bytes().to_vec()),
                 b"linkpath" => self.link = Some(extension.value_bytes().to_vec()),
                 b"mtime" => self.modified_ns = archive::parse_time(extension.value_bytes()),
-                // Reject PAX sizes, which are needed only for files of 8 GiB or more.
+                // Reject PAX sizes as unsupported (`Irregular`). Only files of 8 GiB or more need
+                // them.
                 b"size" => return Err(ArchiveFault::Irregular.into()),
                 _ => {}
             }

@@ -35,7 +35,8 @@ impl UsageWatch {
     }
 
     /// Measures the task if a check is due, and returns an exit reason if it exceeds a limit. Also
-    /// registers the task's process groups with `guard`.
+    /// registers the task's process groups with `guard`, so that they are killed if this process
+    /// dies.
     pub fn check(
         &mut self,
         clock: &Clock,

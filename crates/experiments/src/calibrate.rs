@@ -1,4 +1,5 @@
-//! Measures the parameters of the simulation model on this host, with a small federation of one slot.
+//! Measures this host's parameters for the simulator, with a real master, a foreman and a one-slot
+//! worker. All times, including the `.0` of a `Span`, are in microseconds.
 
 use std::fs::File;
 use std::io::Write;
@@ -42,16 +43,19 @@ pub async fn measure(dir: &Path, has_losses: bool) -> Result<HostParameters, Com
         fsync_us: fsync_us(&dir.join("fsync"))?,
         latency_us: latency_us(client).await?,
         bytes_per_s: bytes_per_s(client, &dir).await?,
+        // The overhead of a task that only sleeps.
         start_us: overhead_us(
             client,
             &stage_sequential_tasks(WorkloadKind::Sleeps, &dir.join("sleeps"))?,
         )
         .await?,
+        // The overhead of a task that also has input and output files.
         script_us: overhead_us(
             client,
             &stage_sequential_tasks(WorkloadKind::Files, &dir.join("files"))?,
         )
         .await?,
+        // The time until a killed worker runs tasks again.
         back_us: if has_losses {
             worker_restart_us(&federation).await?
         } else {

@@ -30,6 +30,7 @@ pub use simulate::{Repeats, Simulation, simulate_all, simulate_scenario};
 pub fn predict(scenario: &str) -> Result<Prediction, CommandError> {
     let source = ScenarioSource::find(scenario)?;
     let scenario = source.scenario(&[])?;
+    // Seed 0, no overrides, and no list of individual tasks in the report.
     let report = simulate_scenario(&source.name, &scenario, 0, &[], false);
     let timeline = report.timeline.iter().map(|point| PredictedProgress {
         at_s: point.at_s,

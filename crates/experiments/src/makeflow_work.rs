@@ -45,8 +45,10 @@ pub fn read_as_table(path: &Path) -> Result<String, CommandError> {
     })))
 }
 
-/// Returns a job for each rule. File sizes come from `.SIZE`, or else from the files next to
-/// `path`.
+/// Converts each rule into a `FoundJob`, the simulator's description of one task. `run_us` returns
+/// a rule's run time in microseconds, given the rule's index.
+///
+/// File sizes come from the workflow's `.SIZE` directives, or else from the files next to `path`.
 pub fn jobs_of(
     path: &Path,
     makeflow: &Makeflow,
@@ -66,6 +68,7 @@ pub fn jobs_of(
             .copied()
             .or_else(|| sizes.reduce(u64::saturating_add));
         NamedFile {
+            // `category_name` simplifies the name, and the file's index keeps it unique.
             name: format!("{}.{number}", category_name(name)),
             bytes,
         }

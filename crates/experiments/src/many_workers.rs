@@ -103,7 +103,8 @@ impl ManyWorkers {
         // Without foremen, all workers connect to the master, which has index 0.
         for site in foremen.min(1)..=foremen {
             let parent = &mut self.parents[site as usize];
-            // Divide evenly. The first `count % foremen` sites get one extra worker.
+            // Divide evenly. For example, with 10 workers and 3 foremen, sites 1 to 3 get 4, 3 and
+            // 3 workers.
             parent.workers = (count + foremen - site) / foremen.max(1);
             for first in (0..parent.workers).step_by(workers_per_process as usize) {
                 let line = format!(
@@ -198,8 +199,9 @@ impl ManyWorkers {
         ]
     }
 
-    /// Limits the master to a small share of one core, as on a busy head node. The master then
-    /// saturates long before the worker processes, which get the other cores.
+    /// Limits the master to a small share of one core, as on a busy head node, by making it compete
+    /// with a spinning thread. The master then saturates long before the worker processes, which
+    /// get the other cores.
     pub fn slow_master_down(&self) -> io::Result<()> {
         let (mut other_cores, mut master_core) = (sched_getaffinity(None)?, CpuSet::new());
         let core = (0..CpuSet::MAX_CPU)

@@ -66,9 +66,10 @@ pub async fn run(
 /// Path of the event log that [`at_site`] writes, relative to its `dir` argument.
 pub const SITE_EVENT_LOG: &str = "home/master/events.jsonl";
 
-/// Starts a master and one site in `dir`, uploads `inputs` to the master and runs the layers of a
-/// task graph. If `link` is given, the site connects through that emulated link. Otherwise it
-/// connects directly, and the master writes an event log.
+/// Starts a master and one site in `dir`, uploads `inputs` to the master and runs a task graph.
+/// Each of the `layers` is a group of tasks that are submitted together. If `link` is given, the
+/// site connects through that emulated link. Otherwise it connects directly, and the master writes
+/// an event log.
 ///
 /// # Errors
 /// Fails if the federation does not start or a task fails.
@@ -88,6 +89,7 @@ pub async fn at_site(
         has_event_log: link.is_none(),
         dir: dir.join(name),
     };
+    // The master alone, without sites or workers.
     let home = plan("home", 0, 0);
     let (keys, federation) = (home.keys(), EmbeddedFederation::start(home).await?);
     let client = federation.client();
@@ -234,6 +236,7 @@ fn summarize_run(
         tasks: tasks.submitted,
         attempts: tasks.attempts,
         results,
+        // `accounted` is the number of tasks that have an outcome.
         failed: tasks.accounted.saturating_sub(results),
         losses: status.losses.iter().map(|(_, count)| count).sum(),
         links,

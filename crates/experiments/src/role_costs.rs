@@ -226,13 +226,17 @@ impl CostMeter {
     /// Derives the simulator's cost parameters. The federation must have been measured without
     /// foremen.
     ///
-    /// A task in a burst needs three frames: lease, report and acknowledgement. A task that
-    /// finishes alone needs two more frames for its client, and wakes the master twice.
+    /// A task of a large batch shares its messages with many others, so its cost is the base cost.
+    /// A task in a burst adds three messages: lease, report and acknowledgement. For example, 10 us
+    /// in a batch and 40 us in a burst give 10 us per message.
     pub fn costs(&self) -> Result<Costs, SystemError> {
         let master = &self.roles[0];
         self.costs_with(((master.burst_task_us - master.batch_task_us) / 3.0).max(0.0))
     }
 
+    /// Derives the parameters from the cost of one message. A task that finishes alone costs the
+    /// base cost, five messages (three for its worker, two for its client) and two wake-ups of the
+    /// master, which gives the cost of a wake-up.
     fn costs_with(&self, message_us: f64) -> Result<Costs, SystemError> {
         let (master, span) = (&self.roles[0], |us: f64| Span(us.round() as u64));
         Ok(Costs {
@@ -247,8 +251,8 @@ impl CostMeter {
         })
     }
 
-    /// Submits tasks in a new category. The scheduler knows no run times for a new category, so
-    /// workers do not prefetch at first.
+    /// Submits tasks in a new category (a group of tasks with common run time statistics). The
+    /// scheduler knows no run times for a new category, so workers do not prefetch tasks at first.
     async fn submit(
         &mut self,
         bodies: Vec<TaskBody>,
@@ -304,6 +308,8 @@ impl CostMeter {
 
     /// Ends a phase and calls `record` with each role's CPU microseconds per item.
     fn end_phase(&mut self, phase: &Phase, items: f64, record: fn(&mut RoleCosts, f64)) {
+        // `phase.0` is a clock that started with the phase, and `phase.1` holds each role's CPU
+        // seconds at that time.
         let connection_s = Span(phase.0.now().0).as_secs_f64() * f64::from(self.workers);
         for ((role, now), before) in self
             .roles
@@ -334,7 +340,7 @@ impl CostMeter {
 /// a core that this master gets.
 ///
 /// The cost of a message is measured while the master is saturated. Each task then needs two
-/// frames: its report and the next lease. Keep-alives are included in this cost, because they are
+/// messages: its report and the next lease. Keep-alives are included in this cost, because they are
 /// far more expensive when measured on an idle master.
 pub async fn measure_slow_master(dir: &Path) -> Result<SlowMaster, CommandError> {
     let mut meter = CostMeter::start(dir, 0, 200).await?;

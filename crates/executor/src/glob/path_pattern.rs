@@ -25,9 +25,11 @@ pub const SEARCH_STEPS_MAX: u64 = 20_000_000;
 /// A path with wildcards in any component. `**` matches zero or more directories that are not
 /// hidden. A component also matches literally, so `run[1]` matches a file with that name.
 ///
-/// Matching tracks a set of states. Each state is the index of a pattern component that may match
-/// next, and `parts.len()` means a complete match. For example, `**/b` starts in states 0 and 1.
-/// With this set, each directory is read only once, however often the pattern contains `**`.
+/// Matching tracks a set of states, like an NFA. A state is the index of a pattern component that
+/// may match the next name, and the index past the last component means a complete match. For
+/// example, `**/b` starts in the states {0, 1}, because `**` may match nothing. The name `a` leads
+/// to {0, 1} again, and `b` leads to {0, 1, 2}, a match. Because all alternatives are followed
+/// together, each directory is read only once.
 #[derive(Clone, Debug)]
 pub struct PathPattern {
     parts: Vec<String>,
@@ -144,6 +146,7 @@ impl PathPattern {
                 } else if !next.is_empty()
                     && matches!(kind, FileType::Directory | FileType::Unknown)
                 {
+                    // Opening the subdirectory costs one step per ancestor.
                     steps += depth;
                     pending.push(([&prefix, entry.to_bytes(), b"/"].concat(), depth + 1, next));
                 } else if kind == FileType::Symlink
@@ -179,6 +182,7 @@ impl PathPattern {
             if part == ANY_DEPTH {
                 return (!name.starts_with(b".")).then_some(state);
             }
+            // `WHOLE_DIRECTORY` stands for `--output .`, and matches hidden names too.
             let is_match = part == WHOLE_DIRECTORY
                 || *os_text::decode(part) == *name
                 || (is_pattern(part) && matches_file_name(part, &text));

@@ -2,21 +2,24 @@
 //! task runs in the user's own directory, so all its attempts write to the same files.
 //!
 //! Attempts coordinate through the *marker*, a private directory on the user's file system. The
-//! supervisor process that runs an attempt regularly renews a heartbeat file there. To claim a
-//! task, the supervisor hard-links its heartbeat file under the task's name.
+//! supervisor process that runs an attempt rewrites a heartbeat file there every 10 seconds. To
+//! claim a task, the supervisor hard-links its heartbeat file under the task's name. This link is
+//! the *claim*.
 //!
-//! A new attempt normally waits until the existing claim is gone. It may replace the claim in two
-//! cases. First, the claim is from the same host and no longer locked, so its holder has exited.
-//! Second, the claim has not been renewed for a minute. In the second case, the earlier attempt may
-//! only be stalled or suspended, so:
+//! Suppose that attempt B finds a claim of the earlier attempt A. B normally waits until the claim
+//! is gone. If the claim is from the same host and no longer locked, A has exited, so B replaces
+//! the claim. B also replaces a claim that has had no heartbeat for a minute. But then A may only
+//! be suspended, so:
 //!
-//! 1. The new attempt marks the old heartbeat file as taken over.
-//! 2. If the earlier attempt continues, its supervisor sees the mark, and kills the task.
-//! 3. That supervisor marks the new attempt's file as spoiled, so that the task runs once more. If
-//!    no attempt holds the claim by then, it reports the overlap to the master.
+//! 1. B sets the flag `TAKEN_OVER` on A's heartbeat file.
+//! 2. If A resumes, its supervisor sees the flag, and kills A.
+//! 3. A may have overwritten B's outputs, so A's supervisor sets `SPOILED` on B's heartbeat file.
 //!
-//! The two marks, `TAKEN_OVER` and `SPOILED`, are permission bits of the heartbeat file. A file
-//! server applies permission changes at once, and a renewal cannot overwrite them.
+//! A spoiled attempt is discarded, and the task runs once more. If B has already released the
+//! claim, A's supervisor reports the overlap to the master instead.
+//!
+//! The two overlap flags, `TAKEN_OVER` and `SPOILED`, are permission bits of the heartbeat file. A
+//! file server applies permission changes at once, and a heartbeat cannot overwrite them.
 //!
 //! A retry also records its attempt number, so that an earlier attempt that was queued on a stalled
 //! node does not start afterwards.
@@ -46,8 +49,8 @@ pub(crate) struct Heartbeat {
     is_renamed: bool,
     file: File,
     renewal_count: u64,
-    /// The mark bits that were already set when the file was created. They are ignored, because a
-    /// file system with fixed permissions shows them on every file.
+    /// The overlap flags that were already set when the file was created. They are ignored, because
+    /// a file system with fixed permissions shows them on every file.
     fixed_marks: Mode,
     renew_at: Time,
 }
@@ -145,7 +148,7 @@ pub(crate) enum ClaimEnd {
 
 impl RunClaim {
     /// Claims the directory for the task `name`. Returns `None` while another attempt of the task
-    /// may still be running. `beat` caches the heartbeat file between runs.
+    /// may still be running. `cached_heartbeat` keeps the heartbeat file between runs.
     pub fn take(
         directory: &UserDirectory,
         name: &str,
@@ -200,7 +203,7 @@ impl RunClaim {
         if !beat.marks().contains(TAKEN_OVER) {
             let _ = rustix::fs::unlinkat(&self.marker, &self.name, AtFlags::empty());
         }
-        // Read the marks again after the release, to catch any mark that was set just before it.
+        // Read the flags again after the release, to catch a flag that was set just before it.
         match beat.marks() {
             marks if marks.is_empty() => ClaimEnd::Exclusive((!beat.is_renamed).then_some(beat)),
             SPOILED => ClaimEnd::BothStopped,
@@ -209,8 +212,8 @@ impl RunClaim {
         }
     }
 
-    /// Marks the claim's current holder as spoiled. Returns whether the holder is certain to see
-    /// the mark.
+    /// Sets `SPOILED` for the claim's current holder. Returns whether the holder is certain to see
+    /// the flag.
     fn spoil_successor(&self) -> Result<bool, Errno> {
         let open = || {
             rustix::fs::openat(
@@ -234,7 +237,9 @@ impl RunClaim {
 
     /// Returns whether a later attempt at the task has already started. Otherwise records this attempt.
     pub fn is_superseded(&self, attempt_no: AttemptNo) -> bool {
-        // Zero padding makes the strings sort in attempt order.
+        // An attempt number is the master's epoch, which grows with each restart, and a counter
+        // `n`. It is stored as the target of a symbolic link, zero-padded so that the strings sort
+        // in attempt order.
         let (path, this_attempt) = (
             format!("{RETRIES_DIR}/{}", self.name),
             format!("{:010}.{:010}", attempt_no.epoch.0, attempt_no.n),
@@ -284,8 +289,8 @@ impl Drop for RunClaim {
     }
 }
 
-/// Reads a heartbeat file's marks, bypassing the attribute cache. Requesting the modification time
-/// also makes an NFS client flush the last renewal.
+/// Reads a heartbeat file's overlap flags, bypassing the attribute cache. Requesting the
+/// modification time also makes an NFS client flush the last heartbeat.
 fn fetch_marks(file: impl std::os::fd::AsFd) -> Mode {
     let uncached_stat = rustix::fs::statx(
         &file,
@@ -299,8 +304,8 @@ fn fetch_marks(file: impl std::os::fd::AsFd) -> Mode {
     Mode::from_raw_mode(mode.unwrap_or(0)) & (TAKEN_OVER | SPOILED)
 }
 
-/// Returns whether the existing claim on the task `name` may be replaced. A stale claim is also
-/// marked as taken over, so that its holder stops if it is still alive.
+/// Returns whether the existing claim on the task `name` may be replaced. Also sets `TAKEN_OVER` on
+/// a stale claim, so that its holder stops if it is still alive.
 fn may_replace_claim(
     directory: &UserDirectory,
     name: &str,

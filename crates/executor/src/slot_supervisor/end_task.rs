@@ -41,6 +41,7 @@ impl SlotSupervisor<'_> {
         }
         self.disarm_if_childless()?;
         match link {
+            // A batch system may have signalled the task before it signals the worker.
             LinkState::Open => self.wait_for_late_sigterm(run, program),
             LinkState::Closed => Ok(link),
         }
@@ -111,7 +112,8 @@ impl SlotSupervisor<'_> {
                 let grace = program.grace_for_periodic_stop(&reason);
                 program.stop(reason, grace);
             }
-            // Note pipeline filters such as `tee` now, before an external SIGTERM can kill them.
+            // Note pipeline filters such as `tee` now, because a batch system's SIGTERM would kill
+            // them before they can be listed.
             if !program.has_filters && program.stop.is_none() {
                 program.has_filters = !find_pipeline_filters(run)?.is_empty();
             }
@@ -246,8 +248,9 @@ impl SlotSupervisor<'_> {
         self.guard.disarm()
     }
 
-    /// Lets the supervisor die together with the fork server again, because no task is left to
-    /// kill. Does nothing while a function server is still running.
+    /// Lets the supervisor die together with its parent process again. It has to outlive its parent
+    /// only while there are processes to kill, so this does nothing while a function server is
+    /// running.
     pub(super) fn disarm_if_childless(&mut self) -> io::Result<()> {
         if self.server.is_none() {
             self.guard.disarm()?;

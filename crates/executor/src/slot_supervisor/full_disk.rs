@@ -1,8 +1,9 @@
 //! Decides whether an attempt ran out of disk space, regardless of what its program reports, so
 //! that the task can be retried elsewhere (guarantee W4).
 //!
-//! The store remembers for all slots when the disk was last full. `record_full_disk` sets that time
-//! unconditionally. `note_full_disk` checks the disk first, and returns whether it is full.
+//! The worker's content store remembers for all slots when the disk was last full. The store's
+//! `note_full_disk` tests the disk, updates that time if the disk is full, and returns whether it
+//! is.
 
 use std::io;
 
@@ -22,7 +23,8 @@ impl SlotSupervisor<'_> {
         // Do not sample a network file system, because thousands of slots may share its server.
         let space = (!self.store.file_system().is_remote()).then(|| self.store.space().ok());
         let space = space.flatten().unwrap_or(DiskSpace::UNKNOWN);
-        // Space that was running out and then reappeared suggests that the disk was briefly full.
+        // `add` returns true if free space was running out and has reappeared, which suggests that
+        // the disk was full between the two samples.
         if self.space.add(self.clock.now(), space) {
             self.record_full_disk();
         } else if space.free_bytes == 0 {
@@ -30,6 +32,7 @@ impl SlotSupervisor<'_> {
         }
     }
 
+    /// Records in the store that the disk was full just now, without testing the disk.
     fn record_full_disk(&self) {
         self.store.note_error(&io::Error::from(Errno::NOSPC).into());
     }
@@ -50,9 +53,9 @@ impl SlotSupervisor<'_> {
         if self.space.has_shrunk() && self.streams.mentions_full_disk()? {
             self.record_full_disk();
         }
-        // Check whether the disk is full now, and only then whether it was full earlier. Other
-        // slots record a full disk before they free space, so at least one of the two checks sees
-        // the problem.
+        // Test the disk first, and read the recorded time second. Suppose that another slot frees
+        // space just before our test. That slot records the full disk before it frees anything, so
+        // our second step finds the record. In the opposite order, both steps could miss it.
         if self.store.note_full_disk() {
             return Ok(true);
         }

@@ -100,7 +100,8 @@ impl SlotSupervisor<'_> {
         let Some(before) = before.filter(|_| is_stopped || requests_restart) else {
             return Ok(CheckpointAction::NotDue);
         };
-        // An external SIGTERM kills pipeline filters such as `tee` before they finish writing.
+        // A SIGTERM from outside Muster, for example from the batch system, kills pipeline filters
+        // such as `tee` before they finish writing.
         let has_lost_output =
             program.has_filters && (program.has_external_sigterm || sys::take_pending_sigterm());
         if has_lost_output && run.in_place.is_some() {
@@ -108,8 +109,9 @@ impl SlotSupervisor<'_> {
             // Ignore errors, because a full disk is reported separately.
             let _ = io::Write::write_all(&mut io::stderr(), KILLED_PIPELINE_WARNING.as_bytes());
         }
-        // In the user's own directory, the saved state always counts as complete. Those files
-        // cannot be rolled back, and the saved output streams must match them.
+        // In the user's own directory, the saved state always counts as complete. Files there
+        // cannot be rolled back, so the next attempt continues from them in any case. It therefore
+        // needs this attempt's standard output and error, which a snapshot holds.
         //
         // In a sandbox, the state is incomplete after a crash, lost output or a full disk. It is
         // also incomplete if an input such as `../ref` has changed, because a snapshot covers only
@@ -132,8 +134,9 @@ impl SlotSupervisor<'_> {
         })
     }
 
-    /// Reads what a snapshot needs besides the outputs, before the outputs are moved out of the
-    /// sandbox.
+    /// Reads what a snapshot needs besides the declared outputs: the sandbox's layout, and the
+    /// files that the task wrote without declaring them. Call this before the outputs are moved out
+    /// of the sandbox.
     pub(super) fn prepare_snapshot(&self, run: &RunSpec) -> SavedFiles {
         if run.in_place.is_some() || checkpoint_outputs(run).next().is_none() {
             return SavedFiles::default();

@@ -1,7 +1,8 @@
 //! Tests that none of a task's processes survives when the task ends, or when its slot supervisor,
 //! the fork server or the worker dies, in any order (guarantee W2).
 //!
-//! The tests find a task's processes by a unique string in their environment, the mark.
+//! The worker starts the fork server, which forks one supervisor per slot, which starts the task.
+//! The tests find a task's processes by a unique string in their environment, the marker.
 
 use std::io::BufRead;
 
@@ -19,6 +20,7 @@ fn task_exit_or_cancel_kills_all_processes() {
             "(setsid sh -c '(touch here; sleep 1000; :) &' &); while ! [ -e here ]; do :; done; exit 5",
         );
         run.environment.push(("MARK".into(), mark.clone()));
+        // The script exits with status 5 as soon as its daemon is running.
         assert_eq!(supervisor.run(&run).reason, ExitReason::Exited(5));
         assert!(find_marked_processes(&mark).is_empty());
         supervisor.start(&task_with_daemons(&mark));
@@ -316,8 +318,8 @@ fn task_that_kills_its_supervisor_dies_without_affecting_other_slots() {
     world.close();
 }
 
-/// Waits until the supervisor's `OrphanGuard` has a kill-on-close pipe for each of the task's
-/// process groups.
+/// Waits until the supervisor has registered all of the task's process groups. For each group, its
+/// `OrphanGuard` opens a pipe that makes the kernel kill the group when the supervisor dies.
 fn wait_for_registered_groups(supervisor: Pid, mark: &str) {
     let pids = find_marked_processes(mark)
         .into_iter()

@@ -46,6 +46,7 @@ fn a_task_over_its_disk_quota_is_killed() {
     world.close();
 }
 
+/// Holes in sparse files, additional hard links, freed space and link targets are not charged.
 #[test]
 fn task_within_disk_quota_succeeds() {
     let world = World::new("quota-under");
@@ -74,6 +75,7 @@ fn inputs_do_not_count_towards_the_quota_but_copies_of_them_do() {
     };
     let finished = supervisor.run(&with_input("head -c 500K big > part"));
     assert_eq!(finished.reason, ExitReason::Exited(0));
+    // Both scripts create a new file that is larger than the quota.
     for script in ["cp big copy", "chmod u+w big; cat big big > x; mv x big"] {
         let finished = supervisor.run(&with_input(script));
         assert!(

@@ -20,6 +20,7 @@ fn stages_inputs_and_collects_declared_outputs() {
         &["out", "dir", "runs/*.dat", "*.dat", "nothing"],
     );
     run.inputs = vec![world.input("in/deep/one", "1"), world.input("two", "2")];
+    // `*.dat` matches nothing, because wildcards skip `.hidden.dat`.
     run.outputs[3].need = OutputNeed::Optional;
     let finished = supervisor.run(&run);
     assert_eq!(
@@ -37,6 +38,7 @@ fn stages_inputs_and_collects_declared_outputs() {
             (output.name.as_str(), contents, output.executable)
         })
         .collect();
+    // Name, contents, and whether the file is executable.
     let expected = [
         ("out", "12", false),
         ("dir/a", "a\n", true),
@@ -119,6 +121,7 @@ fn sandbox_contents_and_permissions_are_reset_between_tasks() {
             matches!(supervisor.sh(script).reason, ExitReason::Exited(_)),
             "{script}"
         );
+        // Both directories must be empty, so only their modes are printed.
         let finished = supervisor.sh("ls -A; stat -c %a .; stat -c %a $TMPDIR; ls -A $TMPDIR");
         assert_eq!(
             (finished.reason, text(&finished.stdout)),
@@ -219,6 +222,7 @@ fn a_private_copy_is_reused_until_a_task_changes_it() {
     let mut supervisor = world.supervisor(0);
     let contents = "0123456789abcdef".repeat(8 << 10);
     let mut run = sh("");
+    // Runs `script` with the input `large`, and returns the inode that the task saw.
     let mut inode = |script: &str| {
         run.argv = sh(&format!("stat -c %i large; tail -c 4 large; {script}")).argv;
         run.inputs = vec![world.input("large", &contents)];
@@ -274,7 +278,8 @@ fn a_slot_keeps_only_the_private_copies_that_several_runs_have_used() {
         text(&supervisor.run(&run).stdout).trim().to_owned()
     };
 
-    // Each run sees its own copy and the previous run's. Input 1 is used twice, so its copy stays.
+    // Seven runs use these inputs. Each run sees its own copy and the previous run's. Input 1 is
+    // used twice, so its copy stays, and is the third copy that the last two runs see.
     let counts = [1, 2, 3, 1, 4, 5, 6].map(&mut count_copies);
 
     assert_eq!(counts, ["1", "2", "2", "2", "2", "3", "3"]);
@@ -292,6 +297,7 @@ fn root_tasks_link_store_file_exclusively() {
     let stored_inode =
         fs::metadata(world.store.path(large.file.digest)).expect("the file is in the store");
     let stored_inode = stored_inode.ino().to_string();
+    // The first task prints its input's inode, and blocks until the test creates `end`.
     let mut run = sh("stat -c %i large; echo > started; until [ -e end ]; do sleep 0.01; done");
     run.inputs = vec![large.clone()];
     first_slot.start(&run);
@@ -311,6 +317,7 @@ fn root_tasks_link_store_file_exclusively() {
     let finished = first_slot.receive_result();
     assert_eq!(text(&finished.stdout).trim(), stored_inode);
     assert_eq!(finished.corrupted_inputs, []);
+    // A changed owner and an immutable flag are repaired, and do not count as corruption.
     let mut run = sh("chown 12345 large; chattr +i large || :");
     run.inputs = vec![large.clone()];
     assert_eq!(first_slot.run(&run).corrupted_inputs, []);

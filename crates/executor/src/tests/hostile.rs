@@ -208,6 +208,8 @@ impl Fixture {
             .file
             .expect("long stdout is saved in the store");
         let stdout = String::from_utf8(self.world.contents(stdout_digest)).expect("text");
+        // Expect the contents of both inputs, the sandbox's listing and mode, the slot directory's
+        // listing, and 400 lines of filler.
         let slot_listing = "box\nerr\nout\ntmp\n";
         let expected = format!(
             "{SMALL_CONTENTS}{}in\nlarge\n700\n{slot_listing}{}",
@@ -247,6 +249,7 @@ impl World {
             for dir in fs::read_dir(self.root.join("store").join(objects_dir)).expect("objects") {
                 for entry in fs::read_dir(dir.expect("an entry").path()).expect("objects") {
                     let entry = entry.expect("an entry");
+                    // The mask 0o7222 below covers the write, set-ID and sticky bits.
                     let metadata = entry.metadata().expect("metadata");
                     assert!(
                         metadata.is_file() && metadata.mode() & 0o7222 == 0,
@@ -345,6 +348,7 @@ fn a_task_in_a_namespace_cannot_signal_its_supervisor() {
     }
     let world = World::new("reach-supervisor");
     let mut supervisor = world.supervisor(0);
+    // If killing its supervisor is denied, the task sends itself SIGTERM (15).
     let finished = supervisor.sh("kill -9 $PPID || kill -TERM $$");
     assert_eq!(finished.reason, ExitReason::Signalled(15));
     assert_eq!(supervisor.sh("exit 5").reason, ExitReason::Exited(5));

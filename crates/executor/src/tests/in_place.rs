@@ -58,6 +58,7 @@ fn a_task_runs_in_the_directory_with_its_limits() {
     let directory = world.root.canonicalize().expect("a path").join("user");
     assert_eq!(
         text(&finished.stdout),
+        // The directory, the umask, the open file limit, and an empty `MUSTER_SANDBOX`.
         format!("{}\n0027\n64\n\n", directory.display())
     );
     assert_eq!((finished.missing, finished.outputs), (vec![], vec![]));
@@ -127,6 +128,8 @@ fn two_attempts_at_a_task_never_run_at_once() {
     let world = World::new("claims");
     let [mut first_slot, mut second_slot] = [world.supervisor(0), world.supervisor(1)];
     let user_dir = create_user_directory(&world);
+    // The first attempt logs 1, blocks until the file `go` exists, and logs 2. The second attempt
+    // must not log its 3 in between.
     first_slot.start(&in_place(
         sh("echo 1 >> log; until [ -e go ]; do sleep 0.01; done; echo 2 >> log"),
         &user_dir,

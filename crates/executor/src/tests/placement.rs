@@ -37,6 +37,8 @@ fn inputs_keep_paths_permissions_and_times() {
     ];
     for _ in 0..2 {
         let finished = supervisor.run(&run);
+        // Expect the four small inputs, then the mode, mtime and size of `d/large`, its appended
+        // line, and the directory listing.
         let stdout = String::from_utf8_lossy(&finished.stdout.tail);
         let expected =
             "far near coffee break\n640 1500000000.123456789 131072\nmore\na\nb\ncaf\u{fffd}\nd\n";
@@ -76,6 +78,7 @@ fn only_what_a_task_wrote_is_returned() {
         outputs_and_missing(&finished),
         (vec!["changed".into(), "new".into()], unchanged)
     );
+    // With `Present`, the output `same` only has to exist, so it is returned unchanged.
     run.outputs[1].need = OutputNeed::Present;
     let finished = supervisor.run(&run);
     assert_eq!(finished.missing, []);
@@ -140,6 +143,7 @@ fn many_outputs_are_packed_into_one_archive() {
         .entries()
         .expect("an archive")
         .count();
+    // Each file is either in the archive or a separate output. Subtract the archive itself.
     assert_eq!(packed_count + finished.outputs.len() - 1, 10_000);
     world.close();
 }
@@ -157,6 +161,7 @@ fn undeclared_files_are_reported() {
     let Some(FromSupervisor::Finished(finished)) = supervisor.receive() else {
         panic!("no result");
     };
+    // `Unnamed` means that no output declares the file. Hidden files and caches are not reported.
     let undeclared = finished
         .dropped_files
         .iter()
@@ -278,6 +283,7 @@ fn non_utf8_arguments_and_variables_are_preserved() {
     ];
     assert_eq!(
         text(&supervisor.run(&run).stdout).trim(),
+        // The bytes of `caf\xe9` twice, separated by a space.
         "63 61 66 e9 20 63 61 66 e9"
     );
     run.argv = exec(&["printenv", "TMPDIR"]).argv;
@@ -307,9 +313,11 @@ fn large_input_is_copied_on_write() {
     for _ in 0..2 {
         let finished = supervisor.run(&run);
         let stdout = text(&finished.stdout);
+        // The last line is the number of overlay mounts.
         let Some(stdout) = stdout.strip_suffix("1\n") else {
             return muster_testkit::skip("layer", "no overlay can be mounted here");
         };
+        // The input's original mode, mtime and size, then the appended line.
         assert_eq!(stdout, "640 1500000000 20971520\nmore\n");
         let output = &finished.outputs[0];
         assert_eq!(

@@ -31,6 +31,7 @@ fn io_is_counted_per_task_across_its_processes() {
     let mut supervisor = world.supervisor(0);
     let finished = supervisor.sh("head -c 300000 /dev/zero > a; cat a > b");
     assert_eq!(finished.reason, ExitReason::Exited(0));
+    // `head` and `cat` each read and write 300 000 bytes.
     let (read, written) = (finished.read_bytes, finished.written_bytes);
     assert!((600_000..700_000).contains(&read), "{read}");
     assert!((600_000..700_000).contains(&written), "{written}");
@@ -70,6 +71,7 @@ fn a_program_that_cannot_be_started_reports_why() {
     run.inputs.push(text.clone());
     assert_eq!(supervisor.run(&run).reason, ExitReason::NotExecutable);
     run = exec(&["notes"]);
+    // The empty entry after the colon means the current directory.
     run.environment = vec![("PATH".into(), "/nowhere:".into())];
     run.inputs.push(text);
     assert_eq!(supervisor.run(&run).reason, ExitReason::NotExecutable);
@@ -97,6 +99,7 @@ fn relative_program_path_is_resolved_in_sandbox() {
 fn task_pid_matches_its_proc_entry() {
     let world = World::new("proc");
     let mut supervisor = world.supervisor(3);
+    // Prints the shell's PID, its PID according to `/proc`, and its command name.
     let finished = supervisor.sh("echo $$; sed 's/ .*//' /proc/$$/stat; cat /proc/$$/comm");
     let lines: Vec<_> = text(&finished.stdout).lines().collect();
     assert_eq!(lines[0], lines[1]);
@@ -120,6 +123,7 @@ fn concurrent_tasks_of_different_workers_have_different_pids() {
         let written = fs::read_to_string(file).expect("a file");
         pids.extend(written.split_whitespace().map(str::to_owned));
     }
+    // Each task wrote three PIDs: its supervisor's, its shell's and that of `sleep`.
     assert_eq!(pids.len(), 3 * supervisors.len(), "{pids:?}");
     worlds.into_iter().for_each(World::close);
 }
@@ -223,6 +227,7 @@ fn recall_affects_only_queued_runs() {
     wait_until("the first task is running", || {
         world.sandbox(0).join("here").exists()
     });
+    // A recall takes a run back from the queue. Run 1 has started, 2 is queued, and 9 is unknown.
     for run in [1, 2, 9] {
         supervisor.send(&ToSupervisor::Recall { run_id: run });
     }
@@ -270,6 +275,7 @@ fn cancel_affects_running_and_queued_runs() {
     wait_until("the first task is running", || {
         world.sandbox(0).join("here").exists()
     });
+    // Run 9 is unknown, 2 is queued, and 1 has started.
     for run in [9, 2, 1] {
         supervisor.send(&ToSupervisor::Cancel {
             run_id: run,

@@ -114,6 +114,7 @@ fn server_without_valid_answer_fails_call_and_is_replaced() {
             "link.close(); os.close(0); time.sleep(60)",
             ExitReason::Exited(EXIT_CODE_UNANSWERED),
         ),
+        // An answer with the wrong call number, and then an answer of nine junk bytes.
         ("number += 1", ExitReason::Exited(EXIT_CODE_UNANSWERED)),
         (
             "link.sendall(b'x' * 9)",
@@ -140,6 +141,7 @@ fn server_is_killed_if_not_reusable_or_it_leaks_processes() {
         run.environment.push(("MARK".into(), mark.clone()));
         let first = supervisor.run(&run);
         assert_eq!(first.reason, ExitReason::Exited(0), "{script}");
+        // `[0; 0]` is an empty list of PIDs.
         assert_eq!(find_marked_processes(&mark), [0; 0], "{script}");
         let next = supervisor.run(&run);
         assert_eq!(next.reason, ExitReason::Exited(0));
@@ -259,6 +261,7 @@ fn an_idle_server_and_its_child_end_with_the_fork_server() {
     let world = World::confined("server-orphan", Confinement::Subreaper);
     let mut supervisor = world.supervisor(0);
     let mark = unique_marker("server-orphan");
+    // The server answers, and its forked child keeps sleeping in a new session.
     let mut run = call(&["os.fork() or (os.setsid(), time.sleep(1000))"]);
     run.environment.push(("MARK".into(), mark.clone()));
     assert_eq!(supervisor.run(&run).reason, ExitReason::Exited(0));

@@ -13,7 +13,7 @@ fn pack_environment(world: &World, scripts: &[(&str, &str)]) -> InputFile {
         fs::write(&path, script).expect("a script");
         fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).expect("the mode is set");
     }
-    // Add a link to a host program, like the `python` link in a virtual environment.
+    // `outer` is a link to the host's shell, like the `python` link in a virtual environment.
     std::os::unix::fs::symlink("/bin/sh", root.join("bin/outer")).expect("a link");
     let archive = world.root.join("packed.tar.gz");
     let mut tar = Command::new("tar");
@@ -54,6 +54,7 @@ fn an_environment_is_unpacked_once_and_tasks_start_in_it() {
         assert_eq!(finished.reason, ExitReason::Exited(0), "{finished:?}");
         assert_eq!(
             text(&finished.stdout),
+            // `$ACTIVE`, the argument, and the number of files in the sandbox.
             "yes a b 0\n",
             "the environment is active and the sandbox is empty"
         );
@@ -74,6 +75,8 @@ fn image_is_run_with_apptainer() {
     let path = world.root.join("image.sif");
     fs::write(&path, b"#!/usr/bin/env run-singularity\n\0SIF_MAGIC\0").expect("a file");
     let apptainer = world.root.join("apptainer");
+    // This fake Apptainer skips `exec --bind DIR --pwd DIR`, checks that the image exists, and runs
+    // the remaining arguments.
     let script = "#!/bin/sh\nshift 5\n[ -f \"$1\" ] && shift && exec \"$@\"";
     fs::write(&apptainer, script).expect("a script");
     fs::set_permissions(&apptainer, fs::Permissions::from_mode(0o755)).expect("the mode is set");
@@ -109,6 +112,8 @@ fn invalid_software_archive_is_reported_by_name() {
 fn a_virtual_environment_is_activated_where_it_is_unpacked() {
     let world = World::new("software-venv");
     let activate = "export VIRTUAL_ENV=/elsewhere; PATH=$VIRTUAL_ENV/bin:$PATH";
+    // Prints `PATH` without the leading `$VIRTUAL_ENV`. The first `/bin` that remains is the
+    // environment's own directory.
     let mut run = exec(&["outer", "-c", "echo ${PATH#$VIRTUAL_ENV}"]);
     run.software = Some(pack_environment(
         &world,
@@ -178,7 +183,9 @@ fn another_slot_takes_over_from_an_unpacker_that_is_killed_or_cancelled() {
     for interruption in ["cancel", "supervisor", "fork server"] {
         let world = World::confined("software-death", Confinement::Subreaper);
         let mark = unique_marker("software-death");
-        // The first `conda-unpack` damages the environment and then hangs.
+        // The first `conda-unpack` creates the directory `once`, deletes `tool`, and hangs. Later
+        // ones find `once` and succeed. So `tool` can only exit with status 3 if the environment is
+        // unpacked again.
         let unpack_script = format!(
             "cd ${{0%/*}}; mkdir ../../once || exit 0; rm tool; MARK={mark} setsid -w sleep 1000"
         );

@@ -92,7 +92,8 @@ fn tree_is_unpacked_per_worker_with_overlay_and_per_slot_without() {
         let stdout = [0, 1, 0, 1].map(|slot| text(&supervisors[slot].run(&run).stdout).to_owned());
 
         // Each task prints a file's inode and ctime, which identify the unpacked copy, and then the
-        // number of overlay mounts.
+        // number of overlay mounts. Each slot must see the same copy in both of its runs. The two
+        // slots must share a copy if and only if there is an overlay.
         let has_overlay = stdout[0].ends_with("\n1\n");
         if confinement != Confinement::Subreaper && !has_overlay {
             muster_testkit::skip("layer", "no overlay can be mounted here");

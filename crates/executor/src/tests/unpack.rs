@@ -86,6 +86,7 @@ fn an_archive_is_unpacked_into_its_directory() {
         .finish();
     let script =
         "dir/bin/tool; dir/bin/also; dir/deep/up; cat dir/deep/er/data dir/twin; cat dir/own";
+    // `data` has its newer contents, but the hard link `twin` keeps the older contents, "data".
     let expected = "tool\ntool\ntool\nnewerdataown";
     for contents in [contents.clone(), gzipped(&contents)] {
         let mut run = sh(script);
@@ -174,6 +175,7 @@ fn symlinks_may_point_outside_but_are_never_written_through() {
         let hard_link = |target| links().entry("h", EntryType::Link, target, b"");
         let escape_fault = Some(ArchiveFault::LeadsOut);
         let cases = [
+            // Each archive, and the reason for which it must be rejected, if any.
             (links(), None),
             (links().file("f", "replaces the link"), None),
             (hard_link("f").file("h", "replaces the link"), None),
@@ -214,6 +216,7 @@ fn symlinks_may_point_outside_but_are_never_written_through() {
             assert_eq!(list_outside(), before, "{is_software} {number}");
         }
     }
+    // A second input must not be written through the first archive's link either.
     let link = archive(
         &world,
         "e",
@@ -252,6 +255,7 @@ fn escaping_name_cases() -> Vec<(&'static str, Vec<u8>)> {
             RawArchive::new().file("/etc/x", "x").finish(),
         ),
         (
+            // The name is 6000 bytes long.
             "a name of no end",
             RawArchive::new()
                 .entry("././@LongLink", EntryType::GNULongName, "", long.as_bytes())
@@ -336,12 +340,14 @@ fn malformed_cases() -> Vec<(&'static str, Vec<u8>)> {
                 .finish(),
         ),
         (
+            // The extended header is too long.
             "an extension of no end",
             RawArchive::new()
                 .entry("pax", EntryType::XHeader, "", &vec![b'x'; 100_000])
                 .file("a", "x")
                 .finish(),
         ),
+        // The header takes 512 bytes, and the one-byte file is padded to 512 more.
         ("cut short", valid_archive[..600].to_vec()),
         ("cut within", valid_archive[..513].to_vec()),
         ("noise", vec![0xa5; 4_096]),

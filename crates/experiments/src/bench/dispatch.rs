@@ -1,9 +1,9 @@
-//! `muster bench dispatch`: measures tasks per second and compares the rate with the limit of this
-//! host.
+//! `muster bench dispatch`: measures tasks per second and compares the rate with a baseline without
+//! Muster.
 //!
 //! Tasks go from a client through a master, a foreman and a worker, each in its own process, with
-//! journals and TLS. The host's limit is the rate at which two threads can start and wait for the
-//! same program. Half of that baseline is measured before the tasks, and half afterwards.
+//! journals and TLS. The baseline is the rate at which two threads can start and wait for the same
+//! program. Half of the baseline is measured before the tasks, and half afterwards.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -136,7 +136,7 @@ async fn dispatch(args: &DispatchArgs) -> Result<DispatchResults, CommandError> 
     let master_rss_bytes = client.status().await?.rss_bytes;
     federation.stop().await;
     let bare_seconds = bare_before + bare_loop()?;
-    // The baseline loop ran twice, with `bare_runs / 2` processes each time.
+    // The baseline was measured in two halves, each rounded down to a whole number of runs.
     let spawn_limit_per_s = (!args.null).then(|| f64::from(bare_runs / 2 * 2) / bare_seconds);
     let tasks_per_s = f64::from(args.tasks) / seconds;
     Ok(DispatchResults {
@@ -276,6 +276,7 @@ fn program_argv(program: &Path) -> Result<Argv, FileError> {
     argv.ok_or_else(|| FileError::new(program, io::ErrorKind::InvalidFilename.into()))
 }
 
+/// Returns the settings that all of the benchmark's tasks share.
 fn template(command: Command) -> Template {
     Template {
         command,

@@ -40,11 +40,12 @@ struct FileCosts {
     large_ratio: f64,
     /// A worker's disk usage when 32 slots read the same input, as a multiple of the input's size.
     disk_ratio: f64,
-    /// The number of files in the shared directory.
+    /// The number of files in an input directory that many tasks read.
     directory_files: u32,
-    /// Seconds per additional task that reads the shared directory, with `--overlay always`.
+    /// Seconds per additional task that reads that directory through an overlay mount (`--overlay
+    /// always`).
     overlay_s: f64,
-    /// Like `overlay_s`, with `--overlay never`.
+    /// Like `overlay_s`, but each slot has its own copy of the directory (`--overlay never`).
     slot_copy_s: f64,
 }
 
@@ -78,6 +79,7 @@ pub fn run(args: &FilesArgs) -> Result<(), CommandError> {
 
 fn measure(dir: &Path, percent: u32) -> io::Result<FileCosts> {
     let commands = BenchCommands::new(dir)?;
+    // At 100 percent, this copies 3000 small files and 300 large files.
     let small_ratio = copy_ratio(&commands, 30 * percent, 20_000)?;
     let large_ratio = copy_ratio(&commands, 3 * percent, 2_000_000)?;
     let (_master, address) = commands.start_master()?;
@@ -164,6 +166,7 @@ fn seconds_per_extra_task(
             format!("run -q --master {address} --input tree --array 1-{tasks} -- sh -c");
         timed(commands.command(&command_line).arg("head -c {} tree/0/0"))
     };
+    // The first run only fills the worker's cache.
     time(1)?;
     median_of_runs(|| Ok((time(1 + EXTRA_TASKS)? - time(1)?).max(0.0) / f64::from(EXTRA_TASKS)))
 }

@@ -66,12 +66,13 @@ struct TransferResults {
     contents: Speed,
     /// A bare QUIC connection, without content stores.
     bare: Speed,
-    /// The speed of `contents` relative to `bare`, median of the rounds.
+    /// The store-to-store speed divided by the bare connection's speed, median of the rounds.
     ratio: f64,
     /// Reading, hashing and writing without a connection; absent with a simulated network.
     alone: Option<Speed>,
-    /// The CPU time of `contents`, divided by the sum of the CPU times of `bare` and `alone`. This
-    /// is the median of the rounds. Absent with a simulated network.
+    /// The CPU time of the store-to-store transfer, relative to its two parts measured separately:
+    /// the bare connection, and reading, hashing and writing. 1.0 means no overhead. This is the
+    /// median of the rounds. Absent with a simulated network.
     of_parts: Option<f64>,
     /// From store to store by a local copy; absent with a simulated network.
     one_host: Option<Speed>,
@@ -165,6 +166,7 @@ fn measure(args: &TransferArgs) -> Result<TransferResults, CommandError> {
         of_parts: (!of_parts.is_empty()).then(|| median(of_parts)),
         one_host: (!one_host.is_empty()).then(|| speed(&one_host, bytes)),
         tcp_tls: (!tcp.is_empty()).then(|| speed(&tcp, bytes)),
+        // 1 Mbit/s is 125 000 bytes per second.
         of_rate: args
             .rate
             .map(|mbit| contents.bytes_per_s / (mbit as f64 * 125_000.0)),

@@ -1,4 +1,5 @@
 //! `muster bench wide-area`: measures and simulates workloads at a site behind a slow network link.
+//! A *shape* is one of the built-in workloads, for example a chain of dependent tasks.
 //!
 //! Each measurement has a new master, foreman and workers on this host. A UDP proxy between master
 //! and foreman delays and limits their packets.
@@ -62,6 +63,7 @@ pub fn run(args: &WideAreaArgs) -> Result<(), CommandError> {
     let (scratch, runtime) = (command_scratch(Cleanup::Remove)?, runtime()?);
     let link = WideAreaLink {
         round_trip: Span::millis(2 * args.delay),
+        // 1 Mbit/s is 125 000 bytes per second.
         bytes_per_s: args.rate * 125_000,
     };
     eprintln!("muster: measuring this machine");
@@ -84,6 +86,8 @@ pub fn run(args: &WideAreaArgs) -> Result<(), CommandError> {
             inputs.push((digest, path));
             Ok::<_, FileError>(())
         })?;
+        // A layer is a group of tasks that are submitted together. The real run needs only the
+        // tasks themselves, without the data for the simulator.
         let layers = Vec::from_iter(
             work.iter()
                 .map(|layer| Vec::from_iter(layer.tasks.iter().map(|task| task.0.clone()))),
@@ -131,6 +135,7 @@ pub fn run(args: &WideAreaArgs) -> Result<(), CommandError> {
 /// Calibrates the simulator for this host. Keeps the best value of each parameter over several
 /// rounds, because background load can only make a measurement worse.
 async fn measure_host(dir: &Path, rounds: u32) -> Result<HostParameters, CommandError> {
+    // `false` skips the measurement of worker restarts.
     let mut best = calibrate::measure(dir, false).await?;
     for round in 1..rounds.min(CALIBRATIONS_MAX) {
         let next = calibrate::measure(&dir.join(format!("round-{round}")), false).await?;

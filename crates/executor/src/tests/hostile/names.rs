@@ -18,6 +18,8 @@ fn hostile_name_is_rejected_or_stays_in_sandbox() {
     let long_part = "x".repeat(PART_BYTES_MAX);
     let accepted = accepted_names(&long_part);
     for &(case, name) in &accepted {
+        // The name is both input and output. The script checks that the sandbox holds exactly one
+        // file, and touches it so that it counts as written.
         let mut run = fixture.run(
             "[ \"$(find . -type f | wc -l)\" = 1 ] && find . -type f -exec touch {} +",
             &[name],

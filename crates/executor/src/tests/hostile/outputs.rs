@@ -1,6 +1,11 @@
 //! Tests with tasks that leave a malicious directory entry where an output is expected. Each case
 //! has a name, a script and a list of declared outputs. `$PROTECTED` is a directory outside the
-//! sandbox that must not change. A script exits with status 77 to skip its case.
+//! sandbox that must not change; it holds the files `precious` and `twin`. A script exits with
+//! status 77 to skip its case.
+//!
+//! The sandbox starts with the input `in` and the parent directories of the outputs, which is why
+//! some scripts begin with `rmdir`. An output that cannot be collected is reported as *missing*. A
+//! link or special file that is only found through a pattern or a directory is *dropped*.
 
 use super::MissingReason::{Absent, BadName, Link, SpecialFile, Unreadable};
 use super::Needs::{Mounts, OrdinaryUser, Root};
@@ -37,6 +42,7 @@ fn inaccessible_output_is_reported_as_unreadable() {
         case(
             "closed/directory-without-x",
             "mkdir d; echo 1 > d/x; chmod 600 d",
+            // Both declarations cover `d/x`, so it is reported twice.
             &["d/x", "d"],
         )
         .expect_missing("d/x", Unreadable)

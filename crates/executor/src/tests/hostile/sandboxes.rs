@@ -1,6 +1,9 @@
-//! Tests with tasks that tamper with their sandbox (`box` in the slot's directory), or leave
-//! entries in it that are hard to remove. `$PROTECTED` is a directory outside the sandbox that
-//! cleanup must not change.
+//! Tests with tasks that tamper with their sandbox, or leave entries in it that are hard to remove.
+//! `$PROTECTED` is a directory outside the sandbox that cleanup must not change.
+//!
+//! A script starts in the sandbox `slots/0/box`, with the inputs `in` and `large`. So `../box` is
+//! the sandbox and `../../0` is the slot's directory. The files `../out` and `../err` capture the
+//! standard streams.
 //!
 //! Each case has a name, a script and a list of declared outputs. In a name, "it" is the sandbox:
 //! `link-for-it` replaces the sandbox with a link. A script exits with status 77 to skip its case.
@@ -105,11 +108,13 @@ fn leftover_cases() -> Vec<Case> {
         ),
         case("sandbox/crowd-of-100000", "seq 100000 | xargs touch", &[]),
         case(
+            // Create 1700 levels at a time, because the length of a path is limited.
             "sandbox/5000-deep",
             "p=$(printf 'd/%.0s' $(seq 1700)); for i in 1 2 3; do mkdir -p $p && cd -P $p || exit 2; done; ln -s $PROTECTED out",
             &[],
         ),
         case(
+            // Cleanup renames deep subtrees to `.hoisted-*`. The task tries to occupy those names.
             "sandbox/deep-with-guessed-names",
             "mkdir -p $(printf 'd/%.0s' $(seq 200)); for i in $(seq 9); do mkdir -p .hoisted-$i-1/x; done",
             &[],

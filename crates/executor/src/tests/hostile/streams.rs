@@ -4,6 +4,9 @@
 //! Each case has a name, a script and a list of declared outputs. In a name, `link-for-it` means
 //! that the script replaces the stream's file with a link. A script exits with status 77 to skip
 //! its case.
+//!
+//! The output of `seq 10` fits in the task's result. The output of `seq 10000` is so long that its
+//! file must be saved in the store.
 
 use super::Needs::Root;
 use super::*;
@@ -17,6 +20,8 @@ fn a_stream_is_captured_even_if_its_file_is_removed() {
     let mut fixture = Fixture::new("stream");
     for case in &cases {
         fixture.run_case(case);
+        // The case `stream/another-name` hard-links its standard output to this path. After each
+        // case, `run_case` runs another task, which prints `abcdef`.
         let linked_stream = fixture.world.root.join("slots/kept");
         if let Ok(linked_stream) = fs::read_to_string(linked_stream) {
             assert!(
