@@ -20,7 +20,7 @@ pub(crate) struct MasterJournal {
     position: JournalPosition,
     /// Whether the driver keeps an event log.
     has_event_log: bool,
-    /// The core time of the tasks in the event log.
+    /// The total core time (cores multiplied by run time) of the tasks in the event log.
     pub core_times: CoreTimes,
     /// Entries missing from the event log, because the master was killed before writing them.
     unlogged: VecDeque<LogEntry>,
@@ -48,8 +48,8 @@ impl MasterJournal {
         }
         state.take_unused_templates();
         let mut core_times = CoreTimes::default();
-        // Skip the first record after `logged`, because the event log has already counted all or
-        // part of it.
+        // Add the core time that the event log has not counted yet. If the log is complete up to
+        // record 10, it has also counted all or part of record 11, so start at record 12.
         let counted = config.logged.map_or(0, |logged| logged.0 + 1);
         for entry in unlogged.iter().filter(|entry| entry.lsn.0 > counted) {
             entry.add_core_time(&mut core_times);
@@ -129,12 +129,14 @@ impl MasterJournal {
         self.state.take_unreferenced()
     }
 
-    /// Takes the files that no recomputation needs any more.
+    /// Takes the files that were kept for recomputing lost outputs and are no longer needed for
+    /// that.
     pub fn take_unneeded(&mut self) -> Vec<Digest> {
         self.state.lineage.take_unneeded()
     }
 
-    /// Takes the templates that no task or session uses any more.
+    /// Takes the templates (settings shared by many tasks) that no task or user session uses any
+    /// more.
     pub fn take_unused_templates(&mut self) -> Vec<TemplateId> {
         self.state.take_unused_templates()
     }

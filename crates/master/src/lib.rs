@@ -117,7 +117,8 @@ pub struct MasterConfig {
     /// The wall-clock time at startup.
     pub wall: WallStart,
     /// Set if the master takes over from another process, using a copy of that process's state. The
-    /// value is the highest epoch that the other process is known to have used.
+    /// value is the highest epoch that the other process is known to have used. An epoch is a
+    /// number that grows with each start of the master.
     pub take_over: Option<Epoch>,
     /// Identifies the journal's directory. A copy of the directory has a different value.
     pub location: u64,

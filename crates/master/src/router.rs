@@ -211,7 +211,7 @@ impl Master {
         self.journal.state()
     }
 
-    /// Returns whether the master is draining and has emitted all its effects.
+    /// Returns whether the master is shutting down and has emitted all its effects.
     pub fn is_drained(&self) -> bool {
         self.is_draining && !self.needs_tick
     }
@@ -230,8 +230,10 @@ impl Master {
         self.start.opened.master
     }
 
-    /// Returns the epoch of the last start on a copied state, which may be the current start.
+    /// Returns the epoch in which the master last started from a copy of its state, such as a
+    /// restored backup. An epoch is a number that grows with each start.
     pub fn copy_epoch(&self) -> Epoch {
+        // Skipped task numbers mean that the current start is itself from a copy.
         if self.skipped_tasks() > 0 {
             self.start.opened.epoch
         } else {
@@ -244,7 +246,8 @@ impl Master {
         self.state().epoch.max(self.start.opened.epoch)
     }
 
-    /// Returns how many task numbers this start skips, because the state may be a copy.
+    /// Returns how many task numbers this start skips. A master whose state may be a copy skips
+    /// numbers, because the original master may have used them after the copy was made.
     pub fn skipped_tasks(&self) -> u64 {
         self.start.incarnation.skipped_tasks
     }

@@ -26,7 +26,8 @@ pub(crate) fn foreman_peer(children: &ChildRegistry, child: ChildId) -> Option<&
     children.peer_of(child).filter(|peer| retains_outputs(peer))
 }
 
-/// The site outputs of accepted results that have not been journaled yet.
+/// The site outputs of accepted results, until they are journaled. Each entry is a child and the
+/// files that it produced.
 #[derive(Debug, Default)]
 pub(crate) struct UnrecordedOutputs(Vec<(Peer, Vec<FileRef>)>);
 
@@ -70,8 +71,11 @@ impl UnrecordedOutputs {
 }
 
 impl Files {
-    /// Records that `peer` produced these outputs. Returns the outputs for which `peer` becomes the
-    /// holder. If a file is already available elsewhere, the new copy is released instead.
+    /// Records `peer` as the holder of `files`, which it has produced, and returns the recorded
+    /// digests.
+    ///
+    /// Each file has only one holder. If the master can already get a file from another holder, the
+    /// new copy is surplus: it is not recorded, and `peer` may delete it.
     pub fn record_site_outputs(
         &mut self,
         journal: &mut MasterJournal,
@@ -128,7 +132,8 @@ impl Sites<'_> {
         }
     }
 
-    /// Tells a reconnected foreman to release its copies that have become redundant.
+    /// Tells a reconnected foreman that it may delete its surplus copies, which the master no
+    /// longer needs.
     pub fn release_surplus_copies(&mut self, state: &DurableState, child: ChildId, peer: &Peer) {
         if let Some(link) = self.children.link_of(child) {
             let copies = state.surplus_copies.iter();
@@ -169,7 +174,7 @@ pub(crate) fn outputs_at(state: &DurableState, site: &Peer) -> impl Iterator<Ite
     })
 }
 
-/// Returns the link to the child that keeps an output.
+/// Returns the link to the child that holds an output.
 pub(crate) fn link_to_holder(
     state: &DurableState,
     children: &ChildRegistry,

@@ -23,9 +23,11 @@ impl Machine for Master {
     type Output = Effect;
 
     fn handle(&mut self, now: Time, input: Self::Input, out: &mut Vec<Self::Output>) {
+        // The first input makes the master record its start in the journal.
         if self.start.record_once(&mut self.journal, out) {
             self.finish_start(now, out);
         }
+        // If the process was suspended, that time must not count towards the timeouts for sites.
         self.discount_sleep(now);
         // Update the scheduler's clock first, because ending a lease or a link may start a
         // `--delay` interval.
@@ -109,7 +111,8 @@ impl Master {
         let sessions = self.state().sessions.keys().copied().collect();
         end_sessions(&mut self.journal, sessions, out);
         self.journal.log_replayed(out);
-        // Evict now, before any task receives cached outputs that are missing from the store.
+        // Evict now. Otherwise a task could be given a cached output whose file is missing from the
+        // store.
         let arrivals = &self.attempts.leases.arrivals;
         self.files
             .evict_outputs(now, &mut self.journal, arrivals, out);
@@ -197,7 +200,7 @@ impl Master {
             Frame::QueryStates(query) => {
                 let watchers = &self.users.watchers;
                 let mut caller_names = vec![watchers.name(link)];
-                // For a deputy, the tasks of the project's owner count as their own too.
+                // A deputy is a user who may treat the project owner's results as their own.
                 if watchers.person(link).is_some_and(|person| person.is_deputy) {
                     caller_names.push(
                         self.owner()
@@ -288,6 +291,7 @@ impl Master {
             Frame::FoundData(found) => self.answer_data(now, link, found, out),
             Frame::ReadOutput(read) => self.read_output(link, read, out),
             Frame::ReadOutputReply(reply) => self.forward_output(now, link, reply, out),
+            // The state machine never expects the remaining frames, so they are protocol errors.
             Frame::Hello(_)
             | Frame::Addresses(_)
             | Frame::DataPaths(_)

@@ -64,7 +64,8 @@ impl Master {
             // Record when the foreman disconnected.
             awaited_outputs.absent_since(peer.clone(), now);
         }
-        // Start the recomputation timeout for each awaited file that this site holds.
+        // Tasks may be waiting for outputs that this site holds. Start a timeout for each of these
+        // files, after which the file is recomputed.
         for digest in awaited_outputs.digests() {
             awaited_outputs.await_site(now, state, &leases.children, digest);
         }
@@ -169,6 +170,8 @@ impl Master {
         let Leases {
             sched, children, ..
         } = &mut attempts.leases;
+        // `settled` is false while a restarted foreman still waits for its workers. Its list may be
+        // incomplete until then, so unlisted attempts do not count as missing.
         let missing = children.finish_inventory(child, inventory.settled, sched);
         // A worker that comes back without its tasks counts as having died with them.
         if foreman_peer(children, child).is_none() {
@@ -186,7 +189,7 @@ impl Master {
         }
     }
 
-    /// Gives up the leases of children whose grace period is over.
+    /// Gives up the leases of children that did not reconnect within their grace period.
     pub(super) fn expire_children(&mut self, now: Time, out: &mut Vec<Effect>) {
         let Leases {
             sched, children, ..
@@ -202,6 +205,7 @@ impl Master {
             }
             if expired.is_removed {
                 let recovery = self.attempts.queues.recovery();
+                // Record that the child holds no leases, so that a restart does not wait for it.
                 clear_lessee(&mut self.journal, recovery, expired.peer, out);
             }
         }

@@ -27,17 +27,20 @@ impl Master {
         // One frame may report two attempts at a task. Only the first outcome is accepted.
         let mut seen_tasks = BTreeSet::new();
         outcomes.retain(|outcome| seen_tasks.insert(outcome.task));
-        // Record the outputs that stay at sites before the outcomes. Recording an outcome saves how
-        // to recompute the task's site outputs, but only for the outputs that are already in the
-        // state.
+        // Record the outputs that stay at sites first. When an outcome is recorded, the state
+        // remembers how to recompute those outputs of the task that it knows to be at a site. An
+        // output that was recorded after its outcome could therefore not be recomputed if the site
+        // lost it.
         self.record_site_outputs(out);
         let state = self.journal.state();
         mark_mixed_inputs(state, &mut outcomes);
-        // Collect the recomputed files now, because recording the outcomes clears that list.
+        // Some of these tasks were rerun to recompute lost files. Look those files up now, because
+        // recording an outcome removes the task's list of them.
         let recomputed = outcomes
             .iter()
             .flat_map(|outcome| state.lineage.recomputed_by(outcome.task));
         let recomputed: Vec<Digest> = recomputed.copied().collect();
+        // Split the outcomes into batches of limited size, with one journal record each.
         for outcomes in cut(outcomes, Outcome::weight) {
             for outcome in &outcomes {
                 self.end_task(now, outcome, out);
@@ -57,8 +60,8 @@ impl Master {
             self.journal.record(MasterEvent::Accounted(outcomes), out);
             self.record_delivery(now, unwanted, out);
         }
-        // Requeue the tasks that wait for these files, even if the recomputation failed. They then
-        // find the input missing.
+        // Requeue the tasks that wait for the recomputed files. If a recomputation failed, the
+        // waiting tasks run anyway and find their input missing.
         for digest in recomputed {
             self.requeue_waiting(digest);
         }
@@ -85,7 +88,8 @@ impl Master {
         }
     }
 
-    /// Records the delivery of outcomes, and starts the expiry timers of their keys and outputs.
+    /// Records that the outcomes of `tasks` were delivered, and starts the expiry timers of the
+    /// tasks' idempotency keys and cached outputs.
     pub(super) fn record_delivery(&mut self, now: Time, tasks: Vec<TaskId>, out: &mut Vec<Effect>) {
         if tasks.is_empty() {
             return;

@@ -20,6 +20,8 @@ impl Master {
             attempt.key.task,
         );
         if let Some((template, _)) = state.task_with_template(task) {
+            // The task is unfinished. Fail it, unless it is not an in-place task or still waits for
+            // its predecessors.
             if template.in_place.is_some() && !state.is_dependent(task) {
                 let attempts = leases
                     .tasks()
@@ -40,6 +42,7 @@ impl Master {
             )
             && !state.overlapped.contains(&task)
         {
+            // The task has already succeeded, or its outcome is no longer known.
             self.journal.record(MasterEvent::Overlapped(task), out);
         }
     }

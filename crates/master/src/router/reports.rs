@@ -37,11 +37,13 @@ impl Master {
             let (state, task, end) = (self.state(), report.task, report.end);
             let attempt = state.attempt(task, report.attempt_no);
             if !state.successors.is_empty() && !state.awaited_by(task).is_empty() {
-                // Record the outcomes so far, because they may include this task's predecessors.
+                // This task still waits for predecessors, whose results may have come earlier in
+                // this frame. Record those outcomes first.
                 self.record_outcomes(now, std::mem::take(&mut outcomes), out);
             }
-            // The site has started a task that was leased before its predecessors finished. Convert
-            // that to an ordinary lease, so that the code below applies.
+            // A task is "leased ahead" if its site received it before its predecessors finished.
+            // Unless the site is returning the task, it has started the task, so convert the lease
+            // to an ordinary one.
             if self.attempts.leases.tasks().is_leased_ahead(attempt, child)
                 && end != AttemptEnd::Lost(Loss::Returned)
             {
@@ -122,10 +124,12 @@ impl Master {
                         .discard_attempt(now, &self.journal, attempt, out);
                 }
             }
+            // The task needs another task's output, and runs again when that file is available.
             Verdict::AwaitOutput(file) => {
                 suspend_for_output(now, leases, &run, file);
                 self.wait_for_output(now, task, file.digest, out);
             }
+            // The task runs again with the current versions of its inputs.
             Verdict::Restage => {
                 update_inputs(&mut self.journal, leases.tasks(), task, out);
                 self.lose_attempt(now, task, Loss::NotStaged, out);

@@ -128,8 +128,8 @@ impl Master {
     /// Recomputes an output that no site has any more. If that is impossible, the tasks that need it
     /// find out when they run.
     fn replace_lost_output(&mut self, now: Time, digest: Digest, out: &mut Vec<Effect>) {
-        // Recompute before freeing, because freeing discards the record of which task produced the
-        // file.
+        // Start the recomputation first, because the `Freed` record makes the master forget which
+        // task produced the file.
         let may_recover = self.recompute(now, digest, out);
         self.journal.record(MasterEvent::Freed(vec![digest]), out);
         if !may_recover {
@@ -173,6 +173,7 @@ impl Master {
             let (journal, children) = (&mut self.journal, &self.attempts.leases.children);
             record_data_path(journal, children, link, file.digest, request.place, out);
         }
+        // Either a user asked for the file, or the master did because its copy was lost.
         match request.requester {
             Requester::User(user, request_id) => {
                 let answer = FoundData {
@@ -192,8 +193,8 @@ impl Master {
             }
             Requester::Lost(digest) => {
                 if !found.is_ok_and(|file| file.digest == digest) {
-                    // The file has changed or is gone. Free it, so that its readers fail with an
-                    // error that names it.
+                    // The file has changed or is gone. Stop tracking it, so that the tasks that
+                    // read it fail with an error that names it.
                     let mut sites = self.attempts.leases.sites();
                     sites.end_retention(self.journal.state(), link, [digest]);
                     self.journal.record(MasterEvent::Freed(vec![digest]), out);
@@ -212,11 +213,13 @@ impl Master {
         reply: ReadOutputReply,
         out: &mut Vec<Effect>,
     ) {
+        // Request ids below `FIRST_DATA_REQUEST` belong to requests for live output.
         if reply.ask < FIRST_DATA_REQUEST {
             return self.views.queries.forward_output(link, reply, out);
         }
-        // The foreman is too old for the request, which was either a lookup or a write. Fail both;
-        // only the handler that knows the request id acts.
+        // The foreman is too old to know the data request, which was either a lookup or a write.
+        // Pass a failure to both handlers. The handler that did not send this request id ignores
+        // it.
         let (request_id, found) = (reply.ask, Err(DataUnavailable::NotOffered));
         self.answer_data(
             now,

@@ -1,5 +1,5 @@
-//! Notices that the master's own process was suspended, so that this time does not count against
-//! sites that are disconnected.
+//! Notices that the master's own process slept (was suspended). Sites cannot reconnect to a
+//! sleeping master, so that time must not count towards their timeouts.
 
 use muster_proto::machine::Deadline;
 use muster_proto::{Span, Time};
@@ -7,8 +7,8 @@ use muster_proto::{Span, Time};
 use super::Master;
 
 impl Master {
-    /// If the process was suspended, extends the timeouts for disconnected sites by the time it
-    /// slept.
+    /// If the process slept, extends the timeouts for disconnected sites by that time. For example,
+    /// a heartbeat tick that comes 60 s late extends them by 60 s.
     pub(super) fn discount_sleep(&mut self, now: Time) {
         let Some(due) = self.heartbeat.take_if(|due| *due <= now) else {
             return;
@@ -21,8 +21,8 @@ impl Master {
         }
     }
 
-    /// Schedules regular ticks while the master waits for a site, so that a late tick reveals a
-    /// suspension.
+    /// Schedules regular ticks while the master waits for a site, so that a late tick shows that
+    /// the process slept.
     pub(super) fn schedule_heartbeat(&mut self, now: Time) {
         let is_waiting = self.attempts.leases.children.deadline().is_some()
             || self.attempts.queues.recovery().is_some()

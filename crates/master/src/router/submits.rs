@@ -100,7 +100,7 @@ impl Master {
         out.push(send_after(self.journal.last(), link, answer));
     }
 
-    /// Adds new tasks of one template.
+    /// Adds a group of new tasks, which all have the same template (shared settings).
     fn add_group(&mut self, now: Time, sender: &Sender, group: TaskGroup, out: &mut Vec<Effect>) {
         let variants = &mut self.attempts.queues.variants;
         let submitted = number_group(&mut self.journal, variants, sender, group, out);
@@ -193,8 +193,9 @@ impl Master {
         {
             return self.users.keys.await_exit(earlier, body);
         }
-        // The order of these checks matters. Cancelling the task adds it to `undelivered`, and also
-        // to `failed` if it has a checkpoint.
+        // Remove the task from each table in turn: `open` (unfinished), `undelivered` and `failed`.
+        // Cancelling must come first, because it moves the task to `undelivered`, and also to
+        // `failed` if the task has a checkpoint.
         if self.state().open.contains_key(&earlier) {
             self.cancel_tasks(now, &[earlier], out);
         }
@@ -234,8 +235,8 @@ impl Master {
             self.users.watchers.watch_new_tasks(journal.state(), first);
         }
         self.files.eviction.unpin(journal.state());
-        // Limit the reply to one batch. If there are more tasks, the client looks up the retried
-        // dependents itself.
+        // A retry also covers the tasks that depend on the requested ones, so the list can be long.
+        // Limit the reply to one batch. The client looks up the remaining dependents itself.
         let tasks = known.into_iter().chain(new).take(BATCH_MAX).collect();
         out.push(send_after(journal.last(), link, Retried { tasks }));
     }

@@ -1,7 +1,8 @@
 //! The end of a turn. A turn is a batch of inputs followed by a tick. Inputs defer most of their
 //! work to the tick, which runs it in a fixed order.
 //!
-//! A task is *leased ahead* if it is sent to a site while its predecessors are still running there.
+//! A task that depends on other tasks (its predecessors) is their *dependent* or *successor*. It is
+//! *leased ahead* if it is sent to a site while its predecessors are still running there.
 
 use muster_proto::limits::BATCH_MAX;
 use muster_proto::{TaskId, Time};
@@ -54,14 +55,15 @@ impl Master {
         // The dependents of tasks that ended in this step are checked in the next turn.
         self.needs_tick |= self.chains.dependents.has_due();
 
-        // 4. Expire cached files. This is safe now that successors hold references to their inputs.
+        // 4. Expire cached files. The outputs that successors need are safe, because step 3 has
+        //    made them inputs of those tasks.
         self.expire_kept_files(now, out);
 
-        // 5. Lease ready tasks. Then lease their successors ahead, now that the sites are known.
+        // 5. Lease ready tasks. Then lease their successors ahead to the same sites.
         if self.may_lease() {
             self.place_tasks(now, out);
             self.lease_ahead(now, out);
-            // Slots that are still free can be used for stragglers.
+            // Use the slots that are still free to rerun stragglers (unusually slow attempts).
             self.handle_stragglers(now, out);
             recall_tasks(now, &self.journal, &mut self.attempts.leases, out);
         }
@@ -125,7 +127,8 @@ impl Master {
         if !self.attempts.leases.ahead.has_starting() {
             return;
         }
-        // Give free slots to queued tasks first, so that chains cannot monopolize a site.
+        // Give free slots to queued tasks first. Otherwise a long chain of successors could pass a
+        // slot from one task to the next, and the queued tasks would never get it.
         if self.may_lease() {
             self.place_tasks(now, out);
         }
@@ -143,6 +146,7 @@ impl Master {
             met_outputs,
         } = dependents.take_released(journal.state(), leases);
         let (classes, intermediate) = (&mut queues.classes, &mut self.files.intermediate_outputs);
+        // Pass the outputs of finished predecessors to the tasks that take them as inputs.
         for (task, met) in met_outputs {
             if !failed.contains_key(&task)
                 && let Err(failure) = give_outputs(journal, classes, intermediate, task, &met, out)
@@ -170,7 +174,8 @@ impl Master {
                         .promote_lease_ahead(now, &self.journal, task, out);
                     outcomes.extend(self.accept_arrived(now, task, out));
                 } else if !queues.is_recovering(task) {
-                    // A task that is still held back after a restart is queued later, when recovery
+                    // After a restart, a task is "recovering" while a child that has not
+                    // reconnected may still be running it. Such a task is queued when the recovery
                     // ends.
                     queues.enqueue(self.journal.state(), leases, task, None);
                 }

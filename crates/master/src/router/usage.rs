@@ -1,5 +1,6 @@
-//! Maintains the master's ledger of core time: meters its directly connected workers, and records
-//! the usage rows that sites send.
+//! Accounts for the core time that the project uses. The master measures its directly connected
+//! workers itself, and collects their time in its `ledger` until it is journaled. Sites measure
+//! their own workers and send the totals as `UsageRow`s.
 
 use std::collections::BTreeSet;
 
@@ -12,8 +13,8 @@ use crate::views::status::ledger_times;
 use crate::{Effect, LogEvent, Master, MasterEvent};
 
 impl Master {
-    /// Charges the attempt and batch job time that a frame reports. Call this before handling the
-    /// frame, while the leases still exist.
+    /// Adds the time of the attempts and batch jobs that `frame` reports to the ledger. Call this
+    /// before handling the frame, because handling a report ends the lease that is looked up here.
     pub(super) fn meter_frame(&mut self, now: Time, link: LinkId, frame: &Frame) {
         let Some(ledger) = &mut self.ledger else {
             return;
@@ -35,6 +36,7 @@ impl Master {
         else {
             return;
         };
+        // The cost comes from the task's template (its shared settings), which is element `.0`.
         let cost_of = |key: TaskKey| Some(RunCost::of(state.task_with_template(key.task)?.0));
         let mut entries = Vec::new();
         if let Frame::Activity(Activity::Worker(activity)) = frame {
@@ -81,6 +83,7 @@ impl Master {
     /// shutting down.
     pub(super) fn record_own_usage(&mut self, now: Time, out: &mut Vec<Effect>) {
         if let Some(ledger) = &mut self.ledger {
+            // At shutdown, take all rows, however late they are due.
             let due_by = if self.is_draining {
                 Time(u64::MAX)
             } else {
@@ -108,8 +111,9 @@ impl Master {
         for rows in UsageRow::cut(rows) {
             self.journal.record(MasterEvent::Used(rows), out);
         }
-        // The event log already has the time of each task's final attempt. Log a person's total
-        // only if the ledger, which has all attempts, shows more.
+        // The event log counts only each task's final attempt, while the ledger counts all
+        // attempts. If a task was evicted after 40 s and then ran for 60 s, the log has 60 s and
+        // the ledger 100 s. Log a person's ledger total when it is more than a second higher.
         for (person, time) in ledger_times(self.state())
             .iter()
             .filter(|(person, _)| people.contains(*person))

@@ -1,5 +1,8 @@
 //! Validates, numbers and queues submitted tasks. Each submit frame carries a session id and a
 //! sequence number, so that a resent frame is not applied twice.
+//!
+//! Tasks that are submitted together share a *template* with their common settings and input files.
+//! A task's *body* holds what is specific to that task.
 
 use std::sync::Arc;
 
@@ -28,9 +31,9 @@ pub(crate) struct Sender {
     pub part: SubmitPart,
 }
 
-/// Handles the two kinds of submit that add no tasks. A duplicate gets the original answer again. A
-/// submit with the master's reserved session id closes the link. Returns `None` for any other
-/// submit.
+/// Handles a submit whose session id shows that it must not add tasks. If the session has sent this
+/// submit before, returns the original answer. If the id is the one that the master reserves for
+/// its own recomputations, closes the link. Returns `None` for any other submit.
 pub(crate) fn answer_known_session(
     journal: &MasterJournal,
     link: LinkId,
@@ -86,7 +89,8 @@ pub(crate) fn number_group(
         keys,
     } = group;
     let first = journal.state().numbering.next_task();
-    // The submitter is recorded first, so that a crash cannot attribute the tasks to the owner.
+    // Tasks without a recorded submitter belong to the project's owner. So record the submitter
+    // before the tasks, in case the master crashes between the two records.
     if let Some(name) = sender.person.clone().filter(|_| !tasks.is_empty()) {
         let last = TaskId(first.0 + tasks.len() as u64 - 1);
         journal.record(MasterEvent::SubmittedBy(first, last, name), out);
@@ -149,6 +153,7 @@ pub(crate) fn accept_tasks(
         .all(|body| body.dependencies.is_empty() && body.progress.is_none());
     journal.record_before_assignments(MasterEvent::Submitted(submitted), out);
     let (state, sched) = (journal.state(), &mut attempts.leases.sched);
+    // The scheduler has one queue for each class of similar tasks.
     let Some(class) = attempts.queues.class_of(state, sched, template) else {
         return;
     };

@@ -4,6 +4,9 @@
 //! The user's directory may by then also contain files that the failed task returned, such as a
 //! half-written `state.dat`. These files are not corrections, so the task keeps its recorded inputs
 //! for those names.
+//!
+//! A task's inputs are in two places: its *template*, which it shares with the tasks submitted with
+//! it, and its own *body*.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -166,9 +169,12 @@ fn amended_body(
 /// Such a file must not become an input. The retry would repeat part of the work or, if the file is
 /// a checkpoint, skip the earlier steps.
 ///
-/// Two kinds of files are taken as the user's corrections instead, unless the task uses
-/// checkpoints. One is an original input that merely matches an output directory or pattern. The
-/// other is a new file under `--output .`.
+/// If the task uses checkpoints, every file that matches an output counts as written by the task.
+/// Otherwise, it depends on how the output was declared:
+///
+/// - `--output state.dat`: `state.dat` always counts.
+/// - `--output results/` or a pattern: a matching file counts unless it was an original input.
+/// - `--output .`: no file counts, so all files are taken as the user's corrections.
 fn may_be_task_output(template: &Template, body: &TaskBody, name: &RelPath) -> bool {
     let was_input = || {
         template

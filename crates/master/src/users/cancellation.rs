@@ -30,7 +30,8 @@ pub(crate) struct Cancellations {
 /// A user's request to cancel tasks.
 #[derive(Debug)]
 struct Cancellation {
-    /// The link that awaits the reply; `None` if a failure limit has caused the request.
+    /// The link that awaits the reply, or `None` if the master itself made the request because
+    /// `--max-fails` was exceeded.
     link: Option<LinkId>,
     /// The task ranges that remain to be processed.
     ranges: Vec<(TaskId, TaskId)>,
@@ -88,8 +89,9 @@ impl Cancellations {
             let open = state.open.range(first..=last).map(|(task, _)| task);
             tasks.extend(open.take(PLACEMENTS_PER_CALL_MAX - tasks.len()));
             if tasks.len() == PLACEMENTS_PER_CALL_MAX {
-                // Resume after the last task taken. Rescanning the range would find the tasks that
-                // are still exiting again.
+                // The batch is full. Shorten the range so that the next batch starts after the last
+                // task taken. Tasks that are still exiting stay in `state.open`, and would
+                // otherwise be taken again.
                 let last_taken = tasks.last().map_or(last, |task| *task);
                 cancellation.ranges.pop();
                 let rest = (TaskId(last_taken.0.saturating_add(1)), last);
@@ -101,6 +103,8 @@ impl Cancellations {
             cancellation.ranges.pop();
         }
         if cancellation.running_tasks == RunningTasks::Kept {
+            // A waiting task is either queued (`Ready`), or was sent to a site where it waits for
+            // its predecessors (`Ahead`).
             let is_waiting = |task: &TaskId| {
                 let live = leases.tasks().get(*task);
                 live.is_none_or(|live| {
@@ -112,9 +116,9 @@ impl Cancellations {
         cancellation.count += tasks.len() as u64;
         if cancellation.running_tasks == RunningTasks::Stopped {
             tasks.retain(|task| {
-                // A second stop request normally cancels a task at once. A task with `--max-fails`
-                // keeps its time to exit, because the client and the master may both send a stop
-                // for the same failure.
+                // Calling `stop_attempt` for a task that is already exiting cancels it at once.
+                // Avoid that for a task with `--max-fails`, because the client and the master may
+                // both request a stop for the same failure.
                 let was_stopping = leases.stopping().contains(*task)
                     && state
                         .task_with_template(*task)

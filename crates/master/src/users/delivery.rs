@@ -1,6 +1,8 @@
 //! Delivers outcomes to the users that watch their tasks. Each link has a window of at most
-//! `OUTCOMES_OUT_MAX` unacknowledged outcomes. If an outcome's stdout and stderr were moved to a
-//! file (a *pack*), it is sent after that file is loaded.
+//! `OUTCOMES_OUT_MAX` unacknowledged outcomes.
+//!
+//! To save memory, an outcome's *streams* (stdout and stderr) may have been moved to a file called
+//! a *pack*. Such an outcome is sent after its pack is loaded.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -103,8 +105,9 @@ impl Watchers {
             return;
         };
         let mut ranges = merge_ranges(watch.ranges);
-        // Reject task numbers that were skipped after a restore. A client that has not noticed the
-        // restore would wait forever, or mistake the silence for success.
+        // A master that is restored from a backup skips the task numbers that it may have issued
+        // since the backup. Refuse to watch those numbers: no outcome will ever come, so the client
+        // would wait forever or mistake the silence for success.
         if ranges
             .iter()
             .any(|(_, last)| state.numbering.is_skipped(*last))

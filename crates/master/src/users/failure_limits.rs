@@ -10,7 +10,8 @@ use muster_proto::task_set::TaskSet;
 use super::cancellation::{Cancellations, RunningTasks};
 use crate::DurableState;
 
-/// The limits that have been exceeded. After a restart, they are derived again from the journaled
+/// The commands that have exceeded their limit. A `FailureLimit` contains the id of its command, so
+/// there is one entry per command. After a restart, the entries are rebuilt from the journaled
 /// failure counts.
 #[derive(Debug, Default)]
 pub(crate) struct FailureLimits(BTreeMap<FailureLimit, ExceededLimit>);
@@ -35,9 +36,12 @@ impl FailureLimits {
         {
             let exceeded = self.0.entry(*limit).or_default();
             let first = std::mem::replace(&mut exceeded.unchecked, state.numbering.next_task());
+            // Nothing to do if no task was submitted since the last check.
             if first == exceeded.unchecked {
                 continue;
             }
+            // Find the command's tasks through their templates (shared settings), which contain the
+            // limit.
             let templates = BTreeSet::from_iter(
                 state
                     .templates

@@ -42,8 +42,8 @@ impl LiveKeys {
         self.due.push_back((now + KEY_AGE_MAX, task));
     }
 
-    /// Makes the new task `body` wait for `earlier`, which it replaces, because both may write the
-    /// same files.
+    /// Makes the new task `body` wait until `earlier`, the task that it replaces, has exited. The
+    /// two must not run at once, because they may write the same files.
     pub fn await_exit(&mut self, earlier: TaskId, body: &mut TaskBody) {
         body.dependencies.push(Dependency {
             first: earlier,
@@ -59,7 +59,10 @@ impl LiveKeys {
     }
 
     /// Releases the keys of delivered tasks after [`KEY_AGE_MAX`], unless their submitter is
-    /// connected. If the disk has no space for results, releases the keys of all delivered tasks.
+    /// connected.
+    ///
+    /// A key keeps its task's result on disk. So if the disk has no space for new results, the keys
+    /// of all delivered tasks are released immediately.
     pub fn expire(
         &mut self,
         now: Time,

@@ -22,7 +22,8 @@ pub struct Submitters {
 impl Submitters {
     /// Adds a person's tasks, which must have higher numbers than all known tasks.
     pub(crate) fn add(&mut self, first: TaskId, last: TaskId, name: &str) {
-        // Extend the last range if it ends just before `first` and has the same submitter.
+        // Extend the last range if it ends just before `first` and has the same submitter. The
+        // entry's value is (last task, submitter).
         if let Some(mut last_range) = self.ranges.last_entry()
             && last_range.get().0.0 + 1 == first.0
             && last_range.get().1 == name
@@ -42,8 +43,8 @@ impl Submitters {
         }
     }
 
-    /// Drops the task numbers after `last_used`. They exist if a crash kept the submitter's record
-    /// but lost the record of the tasks.
+    /// Drops the task numbers after `last_used`. A submitter is journaled before their tasks, so a
+    /// crash between the two records leaves a range of tasks that do not exist.
     pub(crate) fn forget_after(&mut self, last_used: TaskId) {
         self.ranges.retain(|first, (last, _)| {
             *last = last_used.min(*last);
@@ -57,8 +58,8 @@ impl Submitters {
         (*last >= task).then_some(name.as_str())
     }
 
-    /// Returns the submitter of the range's first task. Also returns the last task up to which the
-    /// whole range has that submitter.
+    /// Returns who submitted the first task of `range`, and where that person's consecutive tasks
+    /// end within `range`. If carol submitted tasks 3 to 9, the range (5, 20) gives (carol, 9).
     pub(crate) fn submitter_of_range(&self, range: TaskRange) -> (Option<&str>, TaskId) {
         let (first, last) = range;
         if let Some((_, (end, name))) = self.ranges.range(..=first).next_back()
@@ -117,6 +118,7 @@ impl Person {
     /// Derives the person and their permissions from a peer's identity.
     pub(crate) fn of(peer: &Peer) -> Person {
         // For a user, `peer.site` names a group, such as `PEOPLE` or `DEPUTIES`, instead of a site.
+        // Only `Role::User` has full rights. The owner has that role and is in neither group.
         let is_deputy = peer.role == Role::User && peer.site == DEPUTIES;
         Person {
             name: (peer.site == PEOPLE || is_deputy || peer.role != Role::User)
@@ -137,8 +139,9 @@ pub(crate) fn check_read_access(
         return Ok(());
     };
     let tasks = submit.templates().flat_map(|(_, tasks)| tasks);
-    // Skip amendments to tasks that the person does not own, because they are ignored anyway. This
-    // can happen legitimately if a restore has lost the task.
+    // An amendment replaces the inputs of a failed task. Amendments to other people's tasks are
+    // ignored later, so skip them instead of refusing the submit. An honest client sends one if its
+    // task was lost when the master was restored from a backup.
     let has_effect = |index: usize| {
         submit
             .amends
@@ -214,7 +217,8 @@ pub(crate) fn limit_to_own(
     frame
 }
 
-/// The maximum number of tasks per request whose history records a refused cancellation.
+/// When a user tries to cancel other people's tasks, the refusal is noted in the history of at most
+/// this many of the tasks.
 const REFUSALS_NOTED_MAX: usize = 100;
 
 #[cfg(test)]
@@ -238,6 +242,7 @@ mod tests {
         ] {
             submitters.add(TaskId(first), TaskId(last), name);
         }
+        // Carol's adjacent ranges (3, 5) and (6, 9) are merged.
         assert_eq!(submitters.len(), 3);
         let own =
             |ranges: &[(u64, u64)], name| submitters.ranges_submitted_by(&ids(ranges), Some(name));

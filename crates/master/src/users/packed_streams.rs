@@ -1,9 +1,11 @@
 //! Moves the stdout and stderr of undelivered outcomes from memory to the file store.
 //!
-//! An outcome carries up to 8 KiB of what its task has printed. When the streams of unsent outcomes
-//! exceed a limit, they are saved in one file, called a pack. A journal record then removes the
-//! streams from the outcomes and refers to the pack, so compactions, standbys and backups treat it
-//! like any other file. The pack is loaded again before one of its outcomes is sent to a user.
+//! An outcome carries up to 8 KiB from the ends of its task's stdout and stderr, called its
+//! *streams*. When the streams of unsent outcomes exceed a limit, they are saved together in one
+//! file, called a *pack*. The pack is loaded again before one of its outcomes is sent to a user.
+//!
+//! A journal record replaces the streams in the outcomes with a reference to the pack. Because of
+//! that reference, compactions, standbys and backups treat the pack like any other file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -52,8 +54,9 @@ impl UnsentStreams {
         streams
     }
 
-    /// Counts the streams of an outcome towards the limit. Skips tiny streams, of at most 1/8192 of
-    /// the limit, because a reference to a pack would take more memory.
+    /// Counts the streams of an outcome towards `bytes_max`. Tiny streams always stay in memory,
+    /// because a reference to a pack would be larger. Tiny means at most `bytes_max / 8192`, for
+    /// example 128 bytes for a limit of 1 MiB.
     pub fn add(&mut self, outcome: &Outcome) {
         let bytes = tails(outcome).map_or(0, |[out, err]| out.len() + err.len());
         if bytes > self.bytes_max / 8_192
@@ -99,6 +102,7 @@ impl UnsentStreams {
         }
         if !pack.is_empty() {
             let mut bytes = Vec::new();
+            // A pack starts with a kind byte and a schema byte.
             write(&mut bytes, PACK_FORMAT.0, PACK_FORMAT.1, &pack);
             self.saving = pack.into_keys().collect();
             out.push(Output::Store(StoreRequest::Save(bytes)));

@@ -98,8 +98,10 @@ pub(crate) struct Retries {
     pub new: Vec<(TaskId, TaskId)>,
 }
 
-/// Assigns new numbers to `tasks` and to the failed tasks that depended on them. A task that is
-/// paired with a number was already resubmitted by the user under that number.
+/// Assigns new numbers to `tasks` and to the failed tasks that depended on them.
+///
+/// In `tasks`, `(7, None)` asks the master to retry task 7. `(7, Some(12))` says that the user has
+/// already submitted task 12 as the replacement for task 7.
 pub(crate) fn number_retries(
     state: &DurableState,
     tasks: Vec<(TaskId, Option<TaskId>)>,
@@ -111,6 +113,7 @@ pub(crate) fn number_retries(
     for (task, submitted) in tasks.into_iter().chain(dependents) {
         let new = match (submitted, state.failed.retried_as(task)) {
             (Some(new), _) if state.numbering.is_issued(new) => new,
+            // An earlier request has retried the task.
             (None, Some(known)) => {
                 retries.already_retried.push((task, known));
                 continue;
@@ -118,6 +121,8 @@ pub(crate) fn number_retries(
             (None, None) if state.failed.contains(task) && last_number < TASK_NUMBER_MAX => {
                 TaskId(last_number + 1)
             }
+            // The replacement does not exist, the task is not kept as failed, or no numbers are
+            // left.
             (Some(_) | None, _) => continue,
         };
         if seen.insert(task) {
@@ -155,7 +160,8 @@ pub(crate) fn record_retried(
     }));
     journal.record_before_assignments(MasterEvent::Retried(tasks.to_vec()), out);
     for (new, saved) in saved {
-        // A task that will receive new inputs from a predecessor restarts from scratch.
+        // Use the checkpoint only if the retry waits for no predecessor. Otherwise it may get new
+        // inputs, and must start from scratch.
         if !journal.state().is_dependent(new) {
             journal.record_before_assignments(MasterEvent::Checkpointed(new, saved), out);
         }

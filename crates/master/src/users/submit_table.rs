@@ -6,8 +6,9 @@
 //! 150 with rows 0 to 49 are one run. If task 103 is retried as task 200, that adds a second run
 //! with only row 2.
 //!
-//! A client identifies its submit by a key in the template. A submit is kept while any of its tasks
-//! is unfinished, undelivered or kept for a retry. Other submits are evicted oldest first.
+//! A client identifies its submit by a key in the tasks' template (their shared settings). A submit
+//! is kept while any of its tasks is unfinished, undelivered or kept for a retry. When the table
+//! grows too large, a *sweep* forgets the other submits, oldest first.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -55,7 +56,8 @@ pub(crate) struct Submits {
     runs: BTreeMap<TaskId, (SubmitName, RowRun)>,
     /// The table's estimated memory use.
     bytes: usize,
-    /// Old submits are forgotten when the table exceeds both this size and [`SUBMITS_BYTES_MAX`].
+    /// Twice the table's size after the last sweep. The next sweep happens when the table exceeds
+    /// both this size and [`SUBMITS_BYTES_MAX`].
     sweep_bytes: usize,
 }
 
@@ -67,7 +69,7 @@ struct Submit {
     at_ms: u64,
     note: Vec<u8>,
     next_row: u64,
-    /// The first task of each run of consecutive tasks.
+    /// The keys of this submit's runs in `Submits::runs`, which are the runs' first tasks.
     runs: BTreeSet<TaskId>,
 }
 
@@ -97,7 +99,8 @@ pub(crate) fn submit_progress(state: &DurableState, owner: Option<&str>) -> Vec<
     let submits = &state.submits;
     let mut shown: BTreeSet<&SubmitName> = BTreeSet::new();
     let mut next = TaskId(0);
-    // Jump from each open task to the end of its run, collecting the submits on the way.
+    // Find the submits with open (unfinished) tasks. All tasks of a run belong to one submit, so
+    // after finding an open task, skip the rest of its run.
     for _ in 0..RUNS_SEARCHED_MAX {
         let open = state.open.range(next..).next();
         let run = open.and_then(|(task, _)| submits.runs_in((task, TaskId(u64::MAX))).next());
@@ -256,7 +259,8 @@ impl Submits {
         if part.begins.is_some() || !self.submits.contains_key(name) {
             self.begin(name, part.at_ms, part.begins.clone().unwrap_or_default());
         }
-        // Without explicit rows, the tasks continue after the submit's highest row.
+        // Without explicit rows, the tasks continue after the submit's highest row. The tuples are
+        // (first row, task count, digest).
         let default_rows =
             (part.rows.is_empty() && count > 0).then(|| (self.submits[name].next_row, count, 0));
         let rows = part
@@ -317,9 +321,10 @@ impl Submits {
         }
     }
 
-    /// Forgets the oldest runs for which `is_live` is false, until the table is down to half its
-    /// limit. The next sweep happens when the size has doubled, so an addition costs amortised
-    /// O(log n).
+    /// Sweeps the table: forgets the oldest runs for which `is_live` is false, until the table is
+    /// down to half its limit. The submit `newest` is kept even if it has no runs.
+    ///
+    /// The next sweep happens when the size has doubled, so an addition costs amortised O(log n).
     fn forget_oldest(&mut self, newest: &SubmitName, is_live: impl Fn(TaskRange) -> bool) {
         let empty = self
             .submits

@@ -97,9 +97,13 @@ pub(crate) fn update_resubmitted(
     .apply(journal, attempts, tasks, out);
 }
 
-/// Returns the *followers* of the `selected` tasks: the downstream tasks that start even if a
-/// selected task fails or is cancelled. A follower has an `Ended` dependency on a selected task or
-/// on a successor of one. Both lists hold inclusive `(first, last)` ranges.
+/// Returns the *followers* of the `selected` tasks: the tasks that depend on them, directly or
+/// indirectly, but start even if they fail or are cancelled.
+///
+/// For example, A is selected, B needs A to succeed, and C only needs B to end (an `Ended`
+/// dependency). Cancelling A ends B and so starts C, which makes C a follower.
+///
+/// Both lists hold inclusive `(first, last)` ranges.
 fn find_followers(state: &DurableState, selected: &[(TaskId, TaskId)]) -> Vec<(TaskId, TaskId)> {
     let (mut affected, mut followers) = (
         TaskSet::from_iter(selected.iter().copied()),
@@ -108,7 +112,8 @@ fn find_followers(state: &DurableState, selected: &[(TaskId, TaskId)]) -> Vec<(T
     for (task, open_task) in state.open.range(TaskId(1)..) {
         for dependency in &open_task.body.dependencies {
             let range = (dependency.first, dependency.last);
-            // True if at least one task in `range` is affected.
+            // `absent_in` returns the parts of `range` that are not in `affected`. Unless that is
+            // the whole range, this task depends on an affected task.
             if affected.absent_in(range).into_iter().next() != Some(range) {
                 affected.insert(task);
                 if dependency.kind == DependencyKind::Ended {
@@ -177,7 +182,8 @@ impl Update {
                 if has_moved {
                     attempts.mark_outdated(journal.state(), task, &old_template);
                 }
-                // List the sites that the update cannot reach in the reply.
+                // If the task is at a site that the update cannot reach, name that site in the
+                // reply.
                 if let Some(site) = attempts.follow_update(journal.state(), task)
                     && !self.reply.unreached.contains(&site)
                     && self.reply.unreached.len() < SITES_LISTED_MAX

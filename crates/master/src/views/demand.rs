@@ -7,8 +7,9 @@ use muster_sched::{ChildRegistry, PoolTracker, Scheduler, send_now};
 
 use crate::Effect;
 
-/// Tells a pool which tasks are waiting. `startable_workers` is the number of additional workers that the
-/// pool can start. A drained site gets an empty answer.
+/// Tells a pool which tasks are waiting. `startable_workers` is the number of additional workers
+/// that the pool can start. A site that a user has drained (closed to new tasks) gets an empty
+/// answer.
 pub(crate) fn answer_demand(
     pools: &mut PoolTracker,
     sched: &mut Scheduler,
@@ -86,7 +87,8 @@ pub(crate) fn pool_notes_of(pools: &PoolTracker, sched: &Scheduler, key: TaskKey
     notes.map(|note| note.note.to_sent_text()).collect()
 }
 
-/// Returns the pools that start no workers for any task, each with its site.
+/// Returns the pools that report a reason for starting no workers at all, whatever the task. Each
+/// pool is paired with the name of its site.
 pub(crate) fn idle_pools(pools: &PoolTracker) -> impl Iterator<Item = (String, IdlePool)> {
     let general_notes = pools.notes().iter().filter(|note| note.tasks.is_none());
     general_notes.filter_map(|note| {

@@ -52,7 +52,8 @@ impl Explainer<'_> {
         lines.extend(explain_submit(self.wall.ms_at(now), self.state, task));
         lines.extend(self.explain_allocation(task));
         lines.extend(self.explain_checkpoint(task));
-        // Mention a recomputed file of which different tasks have read different versions.
+        // If a lost file was recomputed with different contents, tasks may have read different
+        // versions of it. Mention that if this task produced the file or read the earlier version.
         let mut mixed = self.state.recomputed.mixed();
         let mixed = mixed.find(|mixed| mixed.producer == task || mixed.earlier_reader == task);
         lines.extend(mixed.map(Explanation::MixedInput));
@@ -72,10 +73,13 @@ impl Explainer<'_> {
         })
     }
 
-    /// Describes a task's allocation, if it differs from the submitted request.
+    /// Describes the resources that a task gets (its allocation), if they differ from those that
+    /// the user requested.
     fn explain_allocation(&self, task: TaskId) -> Option<Explanation> {
         let submitted = self.state.open.get(&task)?.template;
-        // A variant is a copy of the submitted template with an adjusted request.
+        // The user's request is in the task's template (its shared settings). To adjust the
+        // request, the master makes a copy of the template, called a variant. A task has its own
+        // variant if its request was raised. Otherwise it uses the one for first attempts.
         let task_variant = self.leases.tasks().variant_of(task);
         let variant = task_variant.unwrap_or_else(|| self.queues.variants.first(submitted));
         let variant = self.queues.variants.get(variant)?;
@@ -133,6 +137,7 @@ impl Explainer<'_> {
                 attempt_no: *attempt_no,
                 child: self.peer_of(*child),
             },
+            // The task was sent to a site before its predecessors finished.
             Some(TaskStage::Ahead { child, .. }) => CurrentState::LeasedAhead {
                 wait: self.explain_wait(now, task),
                 child: self.peer_of(*child),

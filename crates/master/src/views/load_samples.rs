@@ -21,6 +21,7 @@ use crate::views::status::count_tasks;
 #[derive(Debug, Default)]
 pub(crate) struct ProjectActivity {
     table: ActivityTable,
+    /// Combines a burst of changes into one measurement of the load.
     debounce: Debounce,
     /// The numbers of submitted, finished and leased tasks at the last tick.
     counts: (u64, u64, u64),
@@ -115,6 +116,7 @@ impl ProjectActivity {
         let (sample, begin, end) =
             (self.sample).get_or_insert_with(|| (LoadSample::default(), now, now + interval));
         *end = (*end).min(*begin + interval);
+        // A `Span` counts microseconds.
         let elapsed_ms = now.since(self.measured_at).0 / 1_000;
         for (site, running) in &self.running {
             sample.add_run_time(site, running.saturating_mul(elapsed_ms));
@@ -123,9 +125,9 @@ impl ProjectActivity {
     }
 }
 
-/// The sample interval grows with the time for which the project has been busy. It is that time
-/// divided by this number, clamped between `INTERVAL_MIN` and `INTERVAL_MAX`. A busy month takes 44
-/// 000 log lines.
+/// The sample interval is the time for which the project has been busy, divided by this number and
+/// clamped between `INTERVAL_MIN` and `INTERVAL_MAX`. For example, it is 6 s after one busy hour. A
+/// busy month takes 44 000 log lines.
 const SAMPLES_PER_BUSY_TIME: u64 = 600;
 const INTERVAL_MIN: Span = Span::secs(1);
 const INTERVAL_MAX: Span = Span::secs(60);

@@ -65,8 +65,9 @@ impl PhaseView<'_> {
     }
 
     pub(crate) fn count_phases(&self, sites: &[SiteActivity]) -> PhaseCounts {
-        // Cap the reported load at the tasks handed out, so that speculative copies and stale
-        // reports do not reduce the count of queued tasks.
+        // Sites may report more active tasks than the master has assigned, because of speculative
+        // copies and stale reports. Cap their counts first. Otherwise, with 10 unfinished tasks of
+        // which 4 are assigned, a report of 6 running would leave 4 queued instead of 6.
         let assigned_count = self.leases.sched.counts().leased
             + self.leases.arrivals.count()
             + self.leases.ahead.len() as u64;
@@ -77,6 +78,7 @@ impl PhaseView<'_> {
             unreachable: active.unreachable,
             ..Load::default()
         };
+        // The remaining unfinished tasks either wait for their dependencies or are queued.
         let open = load.to_phases(self.state.open.len() as u64, self.dependents.count());
         let unsuccessful = self.state.count_unsuccessful((TaskId(1), TaskId(u64::MAX)));
         PhaseCounts {
@@ -144,6 +146,8 @@ impl DurableState {
                 KnownState::Failed => counts.failed += length(part),
                 KnownState::Cancelled => counts.cancelled += length(part),
                 KnownState::Forgotten => {
+                    // A forgotten range may include unused numbers and unfinished tasks. Count
+                    // neither.
                     let issued = self.numbering.issued_in(part);
                     let issued: u64 = issued.map(|issued| length(issued.range())).sum();
                     let open = self.open.count(part.0..=part.1) as u64;

@@ -28,6 +28,7 @@ use crate::views::phases::PhaseView;
 /// The state from which the status is built.
 pub(crate) struct StatusView<'a> {
     pub phases: PhaseView<'a>,
+    /// Set while the restarted master waits for its children to reconnect.
     pub recovery: Option<&'a RecoveryWait>,
     /// The tasks that were interrupted by the end of a worker's batch job.
     pub cut_tasks: &'a JobEndTracker,
@@ -59,8 +60,9 @@ impl StatusView<'_> {
         let PhaseView { state, leases, .. } = self.phases;
         let losses = leases.counts().losses();
         let pool_notes = pool_notes(self.pools, &leases.sched);
-        // Also list the plain-text pool notes in a separate field. Clients recognise pool problems
-        // by the note's type, but a pool of another release may send only text.
+        // Clients recognise a pool problem by the type of its note, but a pool of another release
+        // may send only text. Repeat these notes in the reply's `pool_notes` field, so that clients
+        // still know that they are about pools.
         let untyped = pool_notes.iter().filter(|note| note.typed().is_none());
         let untyped = untyped.map(Sentence::to_sent_text).collect();
         let activity = self.phases.activity_summary();
@@ -134,7 +136,9 @@ impl StatusView<'_> {
         notes
     }
 
-    /// Returns how long each site could keep working without the master.
+    /// Returns the status of each site's reserve: the waiting tasks that the site may start while
+    /// the master is unreachable. A site that connects through another site is only listed as
+    /// `Nested`.
     fn reserves(&self, activity: Option<&ActivitySummary>) -> Vec<ReserveStatus> {
         let PhaseView { state, leases, .. } = self.phases;
         let mut reserves = leases.reserves.statuses(state, &leases.sched);

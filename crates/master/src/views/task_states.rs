@@ -72,8 +72,9 @@ impl DurableState {
             } else if open.next_if(|(id, _)| *id == task).is_some() {
                 (KnownState::Open, task)
             } else {
-                // The task's outcome has been delivered. Its range stops before the next open or
-                // undelivered task, and where the submitter changes.
+                // The task's outcome has been delivered, so group it with the following tasks in
+                // the same state. The group stops before the next open or undelivered task, and
+                // where the submitter changes.
                 let live = [
                     open.peek().map(|entry| entry.0),
                     undelivered.peek().map(|entry| entry.0),
@@ -82,7 +83,8 @@ impl DurableState {
                 self.unsuccessful
                     .state_of_range(task, ends.fold(submitter_range_end, TaskId::min))
             };
-            // Shorten the range further, so that all its tasks have the same recomputation state.
+            // `changed` is about lost outputs that were recomputed with different contents. Shorten
+            // the group further, so that it has the same value for all its tasks.
             let (changed, end) = self.recomputed.state_of_range(task, end);
             next = TaskId(end.0 + 1);
             Some(StateRange {

@@ -1,5 +1,9 @@
 //! Tests for outputs that are lost at their site and recomputed with different contents. Readers
-//! must get the new contents, and any use of both versions must be reported (guarantee M10).
+//! (tasks that take the output as an input) must get the new contents, and any use of both versions
+//! must be reported as a *mixed input* (guarantee M10).
+//!
+//! Sample files are identified by number. `submit_reader(template(0), 1, SITE_OUTPUT)` submits a
+//! task without retries that reads the file `SITE_OUTPUT` from task 1.
 
 use muster_proto::machine::FetchResult;
 use muster_proto::outcome::MixedInput;
@@ -10,6 +14,7 @@ use crate::checkpoints::checkpointing_template;
 use crate::harness::{Harness, TaskAttempt, file, template};
 use crate::site_outputs::SITE_OUTPUT;
 
+/// The new contents of `SITE_OUTPUT` after it is recomputed.
 const RECOMPUTED_FILE: u8 = SITE_OUTPUT + 1;
 
 #[test]
@@ -64,6 +69,7 @@ fn m10_mixing_outputs_of_two_runs_is_reported() {
     harness.fail_without_input(site, reader);
     harness.finish_fetch(site, SITE_OUTPUT, FetchResult::Absent);
     let producer = harness.take_assigned(site)[0];
+    // The rerun changes the lost output, and also returns a second output, file 9.
     let mut ran = crate::harness::ran(Ok(()), &[SITE_OUTPUT, 9]);
     std::sync::Arc::make_mut(&mut ran).outputs[0].file = file(RECOMPUTED_FILE);
     harness.end(site, producer, muster_proto::outcome::AttemptEnd::Ran(ran));
@@ -84,6 +90,7 @@ fn m13_reader_discards_a_checkpoint_based_on_lost_contents() {
     let (mut harness, site) = master_with_site_output();
     harness.submit_reader(checkpointing_template(0), 1, SITE_OUTPUT);
     let first = harness.take_assigned(site)[0];
+    // The reader saves a checkpoint after working for 10 s with the original contents.
     harness.save(site, first, 10);
     let second = harness.take_assigned(site)[0];
     recompute(&mut harness, site, second);
@@ -97,6 +104,7 @@ fn m13_reader_discards_a_checkpoint_based_on_lost_contents() {
     harness.fail_without_input(site, attempt_of(&third));
     let mut harness = harness.restart();
     let site = harness.add_foreman("f1");
+    // These late reports are from an attempt with the original contents, and must be ignored.
     harness.save(site, second, 20);
     harness.succeed(site, second);
 
@@ -111,6 +119,8 @@ fn m13_reader_discards_a_checkpoint_based_on_lost_contents() {
 #[test]
 fn a_lost_output_is_recomputed_from_an_intermediate_one_that_was_freed() {
     let (mut harness, site) = master_with_site_output();
+    // Task 3 reads from task 2, which reads from task 1. Without an output cache, the output of
+    // task 1 is freed once task 2 has finished.
     harness.master = harness.master.with_output_cache(0);
     let (user, second_output) = (harness.add_user(), SITE_OUTPUT + 2);
     harness.submit_reader(template(0), 1, SITE_OUTPUT);
@@ -119,6 +129,7 @@ fn a_lost_output_is_recomputed_from_an_intermediate_one_that_was_freed() {
     harness.finish(site, second, &[second_output]);
     harness.submit_reader(template(0), 2, second_output);
     let third = harness.take_assigned(site)[0];
+    // The output of task 2 is lost, and the rerun of task 2 lacks the output of task 1.
     harness.fail_without_input(site, third);
     harness.finish_fetch(site, second_output, FetchResult::Absent);
     let second_rerun = harness.take_assigned(site)[0];

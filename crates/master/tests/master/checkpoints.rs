@@ -1,6 +1,9 @@
-//! Tests that interrupted tasks resume from their snapshots (guarantee M13). A task asks to be
-//! restarted by exiting with code 85 (`EXIT_CODE_RESTART`). `first(n)` is the first attempt at task
-//! `n`.
+//! Tests that interrupted tasks resume from their checkpoints (guarantee M13). A task asks to be
+//! restarted by exiting with code 85 (`EXIT_CODE_RESTART`).
+//!
+//! `first(n)` is the first attempt at task `n`. `save(worker, attempt, 10)` ends an attempt with a
+//! checkpoint that holds 10 s of work in sample file 10. The argument of `template` and
+//! `checkpointing_template` is the number of retries.
 
 use std::sync::Arc;
 
@@ -70,6 +73,7 @@ fn newer_snapshot_replaces_one_that_is_still_downloading() {
 fn restart_without_progress_backs_off_and_then_fails() {
     let (mut harness, worker) = master_with_running_task(checkpointing_template(0));
     let mut attempt = first(1);
+    // The pause doubles after each exit without a checkpoint, and the sixth exit fails the task.
     for pause_ms in [160, 320, 640, 1_280, 2_560] {
         harness.end(worker, attempt, interrupted(None));
         harness.advance(Span::millis(pause_ms - 1));
@@ -98,6 +102,7 @@ fn progress_resets_the_back_off() {
     let mut attempt = first(1);
     for saved in 1..10 {
         harness.end(worker, attempt, interrupted(None));
+        // The shortest pause is enough each time, because the last attempt but one made progress.
         harness.advance(Span::millis(160));
         let next = harness.take_assigned(worker)[0];
         harness.save(worker, next, saved);
@@ -144,6 +149,8 @@ fn a_time_limit_with_retries_left_keeps_the_snapshot() {
 fn retry_count_survives_a_restart_and_ignores_duplicate_reports() {
     let (mut harness, worker) = master_with_running_task(template(2));
     harness.fail(worker, first(1));
+    // The task fails once after each restart. After the first restart, the worker also repeats its
+    // report of the first failure.
     for is_repeated in [true, false] {
         harness = harness.restart();
         let worker = harness.add_worker("w1", 1);
@@ -161,15 +168,15 @@ fn retry_count_survives_a_restart_and_ignores_duplicate_reports() {
 }
 
 impl Harness {
-    /// Ends an attempt with exit code 85 and a snapshot. `seconds` is both the snapshot's run time
-    /// and the number of its sample file.
+    /// Ends an attempt with exit code 85 and a checkpoint. `seconds` is both the checkpoint's run
+    /// time and the number of its sample file.
     pub fn save(&mut self, link: LinkId, attempt: TaskAttempt, seconds: u8) {
         self.end(link, attempt, interrupted(Some(snapshot(seconds))));
         self.finish_fetch(link, seconds, FetchResult::Stored);
     }
 }
 
-/// Returns a template with checkpoints.
+/// Returns the settings of a task that saves the files `state*` as its checkpoint.
 pub fn checkpointing_template(retries: u16) -> Template {
     let state = OutputFile {
         name: checkpoint_pattern(),

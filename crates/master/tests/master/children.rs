@@ -2,8 +2,11 @@
 //! fail.
 //!
 //! After connecting, a child sends an *inventory* of the attempts that it holds. The inventory is
-//! *settled* once the child knows that it is complete. A disconnected child keeps its leases for a
-//! *grace* period. `attempt_no(e, n)` is attempt `n` after the master's start number `e`.
+//! *settled* once the child knows that it is complete, and `list_held` sends a settled inventory. A
+//! disconnected child keeps its leases for a *grace* period.
+//!
+//! `attempt_no(1, 2)` is a task's second attempt since the master's first start. `template(0)`
+//! returns the shared settings for tasks with 0 retries, and `add_worker("w1", 2)` has 2 cores.
 
 use muster_proto::limits::{FOREMAN_GRACE, LOSSES_PER_TASK_MAX, WORKER_GRACE};
 use muster_proto::machine::{Input, Relation};
@@ -113,6 +116,7 @@ fn an_unsettled_inventory_loses_nothing_until_it_is_settled() {
     harness.disconnect(foreman);
     let foreman = harness.connect(&identity);
     harness.offer(foreman, 2);
+    // An empty inventory that is not settled.
     harness.send_inventory(foreman, &[], false);
     harness.tick();
     assert_eq!(harness.status().losses, []);
@@ -130,6 +134,7 @@ fn unknown_attempt_is_cancelled() {
     harness.submit_tasks(template(0), 1);
     let worker = harness.connect(&peer(Role::Worker, "w1"));
     harness.offer(worker, 1);
+    // Task 1 has not been leased yet, the master has had no ninth start, and there is no task 5.
     let unknown_attempts = [
         (TaskId(1), attempt_no(1, 1)),
         (TaskId(1), attempt_no(9, 1)),

@@ -18,6 +18,7 @@ use crate::site_outputs::SITE_OUTPUT;
 #[test]
 fn copies_issue_distinct_task_and_template_numbers() {
     let copy = copy_with_tasks(2);
+    // A plain restart, a start in another directory, and two take-overs one second apart.
     let mut masters = [
         Harness::with(&copy, |_| {}),
         Harness::with(&copy, |config| config.location = 2),
@@ -47,7 +48,8 @@ fn copies_issue_distinct_task_and_template_numbers() {
 
 #[test]
 fn copy_accepts_only_results_of_its_own_tasks() {
-    // The copy was made while the original ran, and starting on it looks like a plain restart.
+    // The copy was made while the original ran, and starting on it looks like a plain restart. Both
+    // masters know task 1, but each has its own, different tasks 2 and 3.
     let mut harness = Harness::with(&copy_with_tasks(1), |_| {});
     harness.submit_tasks(template(0), 2);
     let foreman = harness.connect(&peer(Role::Foreman, "f1"));
@@ -70,6 +72,7 @@ fn attempts_from_another_copys_take_over_are_rejected() {
     let mut harness = take_over(&copy, 2).restart();
     let foreman = harness.connect(&peer(Role::Foreman, "f1"));
     harness.succeed(foreman, (TaskId(1), attempt_no(other.0, 1)));
+    // Epoch 3 can be a restart of the original master, so this result is accepted.
     harness.succeed(foreman, (TaskId(2), attempt_no(3, 1)));
     assert_eq!(finished_tasks(&harness), [TaskId(2)]);
 }
@@ -98,6 +101,7 @@ fn copy_rejects_the_originals_result_of_a_dependent_task() {
     let rerun = harness.take_assigned(worker)[0];
     harness.succeed(worker, rerun);
     let foreman = harness.connect(&peer(Role::Foreman, "f1"));
+    // The original (epoch 2) ran task 2 after its own run of task 1, not after the copy's rerun.
     harness.succeed(foreman, (TaskId(2), attempt_no(2, 1)));
     assert_eq!(finished_tasks(&harness), [TaskId(1)]);
 }
@@ -113,6 +117,7 @@ fn copy_rejects_the_originals_result_of_a_site_output_reader() {
     let mut harness = take_over(&original.journal, 1);
 
     let foreman = harness.connect(&peer(Role::Foreman, "f1"));
+    // The original master leased this attempt, which read an output that task 1 left at the site.
     harness.succeed(foreman, reader);
 
     assert_eq!(finished_tasks(&harness), [TaskId(1)]);
@@ -149,6 +154,7 @@ fn a_client_that_watches_a_skipped_number_loses_its_link() {
     let user = harness.add_user();
     harness.watch(user, &[(1, u64::MAX)]);
     assert_eq!(harness.closed, []);
+    // The take-over skipped task number 2, because the original may have used it.
     harness.watch(user, &[(1, 2)]);
     assert_eq!(harness.closed, [(user, CloseCode::Protocol)]);
 }

@@ -1,4 +1,8 @@
 //! Tests for dependencies between tasks, including outputs that are passed on as inputs.
+//!
+//! Tasks are numbered from 1 in the order of submission. `submit(user, 1, template(0), 2)` sends
+//! the user's first submit, with two tasks that have no retries. `finish(worker, attempt, &[9])`
+//! ends an attempt with sample file 9 as its output `out9`.
 
 use std::sync::Arc;
 
@@ -95,6 +99,7 @@ fn failure_propagates_to_dependents_with_its_cause() {
         failure_of(&harness, 3),
         Some(Failure::Dependency(TaskId(2)))
     );
+    // Task 4 needed task 1 to fail, and task 5 only needed tasks 1 and 2 to end.
     assert_eq!(take_assigned_ids(&mut harness, worker), [4, 5]);
 }
 
@@ -131,6 +136,7 @@ fn retry_includes_failed_dependents() {
     harness.tick();
     harness.tick();
     harness.take_frames(user);
+    // Retry task 1. Tasks 1, 2 and 3 then run again as tasks 4, 5 and 6.
     let tasks = vec![(TaskId(1), None)];
     harness.receive(user, RetryTasks { tasks });
     let attempts = harness.take_assigned(worker);
@@ -210,6 +216,7 @@ fn uncached_intermediate_output_is_freed_and_can_be_recomputed() {
     );
     let site = harness.connect(&crate::harness::peer(muster_proto::Role::Foreman, "site"));
     let mut offer = muster_testkit::samples::offer(1);
+    // This site gets a task only after the task's predecessors have finished.
     offer.capabilities = Capabilities::ALL.without(Capabilities::LEASES_AHEAD);
     harness.receive(site, offer);
     harness.list_held(site, &[]);

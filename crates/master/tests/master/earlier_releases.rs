@@ -23,6 +23,8 @@ fn a_task_waits_for_a_release_that_can_run_it_and_explain_says_so() {
         argv,
         ..TaskBody::default()
     };
+    // Wire version 1 (the worker "old") supports neither `--feature` nor the slot number `{%}`.
+    // Wire version 8 (the worker "later") supports both.
     for (demanding_template, body, feature_name) in [
         (with_feature, TaskBody::default(), "--feature"),
         (template(0), with_slot, "{%}"),
@@ -42,6 +44,7 @@ fn a_task_waits_for_a_release_that_can_run_it_and_explain_says_so() {
                     ..Submit::default()
                 },
             );
+            // Task 1 above needs the newer release, while task 2 runs on any release.
             harness.submit_tasks(template(0), 1);
             let old_worker = *worker.get_or_insert_with(|| add_worker(&mut harness, "old", 1));
             assert_eq!(take_assigned_ids(&mut harness, old_worker), [TaskId(2)]);

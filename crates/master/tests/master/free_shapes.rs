@@ -1,5 +1,6 @@
-//! Tests that a task queued at one site is recalled only if another site could start it (guarantee
-//! S1). A site reports its idle capacity as *free shapes*, the unused resources per worker.
+//! Tests that the master recalls (takes back) a task that is queued at one site only if another
+//! site could start it (guarantee S1). A site reports its idle capacity as *free shapes*, for
+//! example "4 workers with one free core each".
 
 use muster_proto::outcome::Loss;
 use muster_proto::wire::{Backlog, Frame, FreeShape, Startable};
@@ -21,6 +22,7 @@ fn a_task_moves_only_to_a_free_shape_that_it_fits() {
             unfit: Vec::new(),
         })
     };
+    // The task needs two cores. It stays if workers have one free core, and moves if they have two.
     assert_eq!(count_moves(free(1_000)), 0);
     assert_eq!(count_moves(free(2_000)), ROUNDS);
 }
@@ -33,6 +35,7 @@ fn a_task_moves_at_most_once_between_foremen_that_report_no_shapes() {
 #[test]
 fn a_recalled_task_with_a_speculative_copy_continues_as_that_copy() {
     let mut harness = Harness::new();
+    // An attempt that takes more than 200% of the usual run time gets a speculative copy elsewhere.
     let mut speculative_template = template(0);
     (
         speculative_template.policy.fast_abort_percent,
@@ -43,6 +46,7 @@ fn a_recalled_task_with_a_speculative_copy_continues_as_that_copy() {
     harness.list_held(site, &[]);
     harness.offer(site, 11);
     let mut attempts = harness.take_assigned(site);
+    // One attempt keeps running. The other ten finish, and so establish the usual run time.
     let slow_attempt = attempts.remove(0);
     attempts
         .into_iter()

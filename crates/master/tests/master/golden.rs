@@ -18,8 +18,11 @@ use muster_testkit::samples::ran_with_measurements;
 
 use crate::harness::{MASTER, attempt_no, digest, file, peer, ran, template};
 
-/// Returns a sample of each record kind, with the name of its golden file. Each match arm yields
-/// the next sample, so a new kind fails to compile until it is added here.
+/// Returns a sample of each record kind, with the name of its golden file. The values in the
+/// samples are arbitrary.
+///
+/// The samples form a chain: the arm for `Opened` returns the `Submitted` sample, and so on. The
+/// match is exhaustive, so a new kind fails to compile until it is added here.
 #[expect(clippy::too_many_lines, reason = "one arm for each kind of record")]
 fn samples() -> Vec<(&'static str, MasterEvent)> {
     let next_sample = |event: &MasterEvent| match event {
@@ -111,8 +114,8 @@ fn samples() -> Vec<(&'static str, MasterEvent)> {
     NAMES.into_iter().zip(records).collect()
 }
 
-/// The golden file names, in the order in which `samples` generates the records. A name has the
-/// form `KIND-NAME.SCHEMA`.
+/// The golden file names, in the order in which `samples` generates the records. For example,
+/// `20-received.9` is record kind 20, `Received`, in schema version 9.
 const NAMES: [&str; 62] = [
     "1-opened.1",
     "2-submitted.1",
@@ -246,6 +249,8 @@ const FAILURE_LIMIT: FailureLimit = FailureLimit {
     keeps_running: false,
 };
 
+/// Continues the chain of samples through the kinds of `StatePart`, the contents of `Restored`
+/// records.
 fn next_part(part: &StatePart) -> Option<StatePart> {
     let task = OpenTask {
         template: TemplateId(1),
@@ -433,5 +438,6 @@ fn released_records_keep_their_bytes_and_invalid_ones_are_refused() {
     let undelivered = StatePart::Undelivered(vec![outcome.clone()]);
     records.push(("3-accounted.7", MasterEvent::Accounted(vec![outcome])));
     records.push(("11-undelivered.7", MasterEvent::Restored(undelivered)));
+    // 9 is the newest schema version.
     assert_records(env!("CARGO_MANIFEST_DIR"), records, 9);
 }

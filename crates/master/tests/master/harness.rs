@@ -28,7 +28,10 @@ pub struct Harness {
     pub master: Master,
     pub now: Time,
     pub journal: Vec<MasterEvent>,
+    /// The sent frames that no test has taken yet. A `Gate` says which journal record, if any, must
+    /// be durable before the frame goes out.
     sent: Vec<(LinkId, Frame, Gate)>,
+    /// The downloads that the master has requested, as (source, file, size in bytes).
     pub fetches: Vec<(LinkId, Digest, u64)>,
     pub deleted_files: Vec<Digest>,
     pub closed: Vec<(LinkId, CloseCode)>,
@@ -216,6 +219,7 @@ impl Harness {
         *self.status().tasks
     }
 
+    /// Returns the log sequence number of the last journal record.
     pub fn lsn(&self) -> Lsn {
         Lsn(self.journal.len() as u64)
     }
@@ -311,6 +315,7 @@ impl Harness {
         self.send_inventory(link, held, true);
     }
 
+    /// Sends the list of attempts that a child holds. `settled` says that the list is complete.
     pub fn send_inventory(&mut self, link: LinkId, held: &[TaskAttempt], settled: bool) {
         self.receive(link, samples::inventory(held, settled));
     }
@@ -320,6 +325,8 @@ impl Harness {
         self.tick();
     }
 
+    /// Submits `tasks` tasks in session 5, an arbitrary id. `sequence` numbers the session's
+    /// submits.
     pub fn submit(&mut self, user: LinkId, sequence: u64, template: Template, tasks: usize) {
         self.submit_as(user, 5, sequence, template, tasks);
     }
@@ -439,6 +446,7 @@ impl Harness {
         }
     }
 
+    /// Acknowledges, as `user`, that the outcomes of `tasks` have arrived.
     pub fn deliver(&mut self, user: LinkId, tasks: &[u64]) {
         self.receive(
             user,
@@ -511,6 +519,7 @@ impl Harness {
         self.receive(link, Started { master, attempts });
     }
 
+    /// Ends the master's download of the sample file with the number `file`.
     pub fn finish_fetch(&mut self, link: LinkId, file: u8, end: FetchResult) {
         self.input(Input::Fetched {
             link,
@@ -537,7 +546,8 @@ fn task_ranges(ranges: &[(u64, u64)]) -> Vec<(TaskId, TaskId)> {
         .collect()
 }
 
-/// Returns a one-core template with this number of retries.
+/// Returns a template (the settings that tasks share) for one-core tasks with this number of
+/// retries.
 pub fn template(retries: u16) -> Template {
     Template {
         policy: Policy {

@@ -49,6 +49,7 @@ fn tasks_that_cannot_start_wait_for_the_workers_of_another_sites_pool() {
 
         let runs = run_all(&mut harness, tasks, &[("bad", Err(Failure::NotFound))]);
 
+        // If the other site's pool cannot start workers, each task runs once and fails for good.
         if pool_capacity == 0 {
             assert_eq!((harness.outcomes().len(), runs[0]), (tasks, tasks));
             continue;
@@ -68,6 +69,7 @@ fn tasks_that_cannot_start_wait_for_the_workers_of_another_sites_pool() {
         };
         assert_eq!(demand.tasks[0].count, tasks as u64);
         assert_eq!(demand.tasks[0].excluded, ["bad"]);
+        // The pool's workers arrive, with 200 cores.
         harness.offer(south, 200);
         harness.advance(ROUND);
         for attempt in harness.take_assigned(south) {
@@ -87,6 +89,7 @@ fn missing_program_fails_if_the_other_sites_pool_never_starts_a_worker() {
 
         run_for(
             &mut harness,
+            // 8 000 rounds are 80 s, long enough for the master to stop waiting for the pool.
             8_000,
             tasks,
             &[("any", Err(Failure::NotFound))],
@@ -100,6 +103,7 @@ fn missing_program_fails_if_the_other_sites_pool_never_starts_a_worker() {
 #[test]
 fn on_a_single_host_nothing_runs_twice() {
     let mut harness = Harness::new();
+    // Two workers on the same host.
     let hosts = [0, 1].map(|_| ("only", Err(Failure::Exit(127))));
 
     let runs = run_all(&mut harness, 50, &hosts);
@@ -148,6 +152,7 @@ fn run_for(
     let mut runs = vec![0; hosts.len()];
     for round in 0..rounds {
         for (n, (_, result)) in hosts.iter().enumerate() {
+            // A good host reports only in every fifth round, because its tasks take time.
             if result.is_ok() && round % 5 != 4 {
                 continue;
             }
@@ -192,4 +197,5 @@ fn notes_of(harness: &mut Harness) -> String {
     String::from_iter(harness.status().notes.iter().map(ToString::to_string))
 }
 
+/// The time that passes in each round of `run_for`.
 const ROUND: Span = Span::millis(10);

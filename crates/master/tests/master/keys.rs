@@ -1,5 +1,11 @@
 //! Tests for idempotency keys: resubmitting a key returns the same task and result, even across
-//! restarts (guarantee U3). Also tests submits with several templates.
+//! restarts (guarantee U3). Also tests submits with several groups of tasks.
+//!
+//! `submit` returns the number of the key's task. The same number as before means that the task was
+//! reused, and a new number means that a new task was created.
+//!
+//! Besides its name, a key has two hashes: `identity` for what the task computes, and `options` for
+//! how it runs.
 
 use std::sync::Arc;
 
@@ -96,6 +102,8 @@ fn u3_inputs_are_compared_by_content_regardless_of_source() {
     let tasks = [from_task.clone(), from_user(7), from_user(8), from_task]
         .map(|body| submit(&mut harness, user, key(2), body));
 
+    // Task 1 produced file 7, so uploading file 7 reuses task 2. File 8 differs and replaces it
+    // with task 3. Going back to the first input replaces task 3 in turn.
     assert_eq!(tasks, [2, 2, 3, 4]);
     let counts = harness.counts();
     assert_eq!((counts.waiting + counts.leased, counts.undelivered), (1, 0));
@@ -145,6 +153,7 @@ fn u3_a_failed_task_is_replaced_unless_a_retry_has_taken_its_key() {
         },
     );
 
+    // Task 3 is the retry of task 2, and has inherited its key.
     assert_eq!(submit(&mut harness, user, key(1), TaskBody::default()), 3);
     assert_eq!(harness.restart().counts().submitted, 3);
 }
@@ -176,6 +185,7 @@ fn resent_submit_reports_only_the_journaled_groups() {
         [Ok((TaskId(1), 6)); 2]
     );
 
+    // A crash loses the record of the last of the three groups, which leaves 4 of the 6 tasks.
     let mut truncated = Harness::with(&harness.journal[..harness.journal.len() - 1], |_| {});
 
     assert_eq!(answer(&mut truncated), Ok((TaskId(1), 4)));

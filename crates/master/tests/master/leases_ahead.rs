@@ -1,6 +1,9 @@
 //! Tests for leases ahead: tasks that are sent to a site while their predecessors are still running
 //! there. A result's *basis* identifies the predecessor results that it used, and must match the
-//! results that the master accepted. `first(n)` is the first attempt at task `n`.
+//! results that the master accepted.
+//!
+//! `first(n)` is the first attempt at task `n`, and `attempt_no(1, 2)` is a second attempt.
+//! `ran(Ok(()), &[101])` is a successful result whose output is sample file 101.
 
 use std::sync::Arc;
 
@@ -149,6 +152,7 @@ fn result_with_a_wrong_basis_is_discarded_and_rerun() {
 fn result_is_accepted_only_after_its_predecessors_result() {
     let (mut harness, site) = chain(2);
     harness.take_assigned(site);
+    // The result of task 1 is not accepted until the master has downloaded its output, file 9.
     let with_file = ran(Ok(()), &[9]);
     harness.end(site, first(1), AttemptEnd::Ran(with_file.clone()));
 
@@ -205,8 +209,9 @@ fn a_restarted_master_adopts_leases_ahead_and_still_checks_their_results() {
     }
 }
 
-/// If the master accepted the listed attempt as the task's lease, the task would hang. The site is
-/// about to read the cancellation, and will never report that attempt.
+/// The site lists an attempt that the master has just cancelled. If the master made that attempt
+/// the task's lease again, the task would hang: the site is about to read the cancellation, and
+/// will then never report the attempt.
 #[test]
 fn a_successor_that_was_cancelled_is_not_adopted_when_its_site_lists_it_again() {
     let (mut harness, site) = chain(2);
@@ -216,6 +221,7 @@ fn a_successor_that_was_cancelled_is_not_adopted_when_its_site_lists_it_again() 
     harness.succeed(site, retries[0]);
     harness.lose(site, retries[1], Loss::Evicted);
     let last = harness.take_assigned(site)[0];
+    // The site's list of attempts, still incomplete, has the cancelled first attempt at task 2.
     let mut inventory = samples::inventory(&[first(2)], false);
     inventory.last = false;
     inventory.held[0].run_time = muster_proto::Span::secs(60);
@@ -284,6 +290,8 @@ fn tasks_that_need_the_master_are_not_leased_ahead() {
         running_max: Some(5),
         ..template(0)
     };
+    // (predecessor, successor, dependency, tasks leased). 2 means that the successor is leased
+    // ahead, and 1 that only the predecessor is leased.
     let cases = [
         (&plain, &plain, Succeeded, 2),
         (&plain, &plain, Ended, 1),

@@ -1,5 +1,7 @@
 //! Tests for long attempts at disconnected sites: how long the master waits before it leases the
 //! task elsewhere (the grace time, guarantee F5), and which attempt continues if the site returns.
+//!
+//! `first(1)` is the first attempt at task 1.
 
 use muster_proto::limits::{FOREMAN_GRACE, FOREMAN_GRACE_MAX};
 use muster_proto::{LinkId, Role, Span};
@@ -24,6 +26,7 @@ fn f5_the_grace_time_of_a_site_grows_with_the_run_time_at_stake() {
 #[test]
 fn configured_grace_time_ignores_the_run_time() {
     let mut harness = Harness::new();
+    // The test's site is "campus", so its own 5 s override the 500 s for all sites.
     let grace = SiteGrace {
         all: Some(Span::secs(500)),
         sites: [("campus".to_owned(), Span::secs(5))].into(),
@@ -54,6 +57,8 @@ fn a_short_task_moves_before_a_long_one_of_the_same_site() {
 
 #[test]
 fn run_with_more_progress_continues() {
+    // When the site returns, the replacement has run for 20 s. The original attempt is kept if it
+    // has run for 80 s, but not if it has run for 10 s.
     for (original_run_secs, is_kept) in [(80, true), (10, false)] {
         let (mut harness, worker) = disconnect_site_after(Harness::new(), Span::secs(1));
         harness.advance(FOREMAN_GRACE);
@@ -88,6 +93,8 @@ fn a_run_that_is_behind_the_checkpoint_is_cancelled() {
     let worker = harness.add_worker("w1", 1);
     harness.advance(FOREMAN_GRACE);
     let replacement = harness.take_assigned(worker)[0];
+    // The worker takes no more tasks, and saves a checkpoint with 90 s of work. The site then
+    // returns with only 60 s.
     harness.offer(worker, 0);
     harness.save(worker, replacement, 90);
 

@@ -1,5 +1,8 @@
 //! Tests for a submit's limits on how many of its tasks run at once and on the interval between
-//! their starts. `first(n)` is the first attempt at task `n`.
+//! their starts.
+//!
+//! `first(n)` is the first attempt at task `n`. A `Template` holds the settings that tasks share. A
+//! *speculative run* is a second copy of a slow attempt.
 
 use muster_proto::machine::Input;
 use muster_proto::reason::WaitCause;
@@ -27,6 +30,7 @@ fn tasks_of_a_submit_start_at_intervals() {
     };
     harness.submit_tasks(spaced, 3);
     harness.submit_tasks(template(0), 1);
+    // Tasks 2 and 3 wait for the interval. Task 4 belongs to the submit without one.
     assert_eq!(take_assigned_ids(&mut harness, worker), [1, 4]);
     assert_eq!(harness.wait_cause(2), Some(WaitCause::Paced));
     // The interval begins when the first task starts, not when it is assigned.
@@ -85,6 +89,7 @@ fn interval_begins_at_a_result_or_disconnect_if_no_start_was_reported() {
         if is_disconnected {
             harness.disconnect(slow);
         } else {
+            // Offer no cores, so that task 2 must go to the other worker.
             harness.offer(slow, 0);
             harness.succeed(slow, first(1));
         }
@@ -167,6 +172,7 @@ fn draining_master_becomes_idle_although_a_recall_is_due() {
     harness.add_worker("w1", 1);
     harness.advance(Span::secs(1));
 
+    // The master would soon recall the task from the site for the idle worker, but it shuts down.
     harness.input(Input::Drain);
     harness.advance(Span::secs(600));
 
@@ -181,6 +187,8 @@ fn paced_template() -> Template {
     }
 }
 
+/// Returns a site's request for a speculative run of task 1. The master permits the run by sending
+/// the same frame back.
 fn speculation_request() -> Speculate {
     Speculate {
         master: MASTER,

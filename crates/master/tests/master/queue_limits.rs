@@ -1,4 +1,8 @@
 //! Tests that the master limits its queue, and deletes input files when they are no longer needed.
+//!
+//! An unneeded file is deleted after `UNNEEDED_GRACE`. A client *announces* a file before it
+//! submits tasks that use the file, which protects the file for `ANNOUNCED_GRACE`. A *template*
+//! holds the settings and inputs that the tasks of a submit share.
 
 use muster_proto::limits::{ANNOUNCED_GRACE, UNNEEDED_GRACE};
 use muster_proto::machine::Input;
@@ -16,6 +20,7 @@ fn tasks_beyond_a_limit_are_refused_until_others_have_ended() {
     ] {
         let mut harness = Harness::with(&[], |config| config.open_max = QueueSize { tasks, bytes });
         let user = harness.add_user();
+        // Submit number 1, with 70 tasks, fits. Submit number 2 would make 140.
         harness.submit(user, 1, template(0), 70);
         harness.submit(user, 2, template(0), 70);
         let refused = Frame::from(Submitted {
@@ -23,6 +28,7 @@ fn tasks_beyond_a_limit_are_refused_until_others_have_ended() {
             result: Err(refusal),
         });
         assert_eq!(harness.take_frames(user).pop(), Some(refused));
+        // Cancelling 40 tasks leaves 30, so 70 more fit.
         harness.cancel(user, &[(1, 40)]);
         harness.submit(user, 3, template(0), 70);
         assert_eq!(harness.counts().waiting, 100);
@@ -40,6 +46,7 @@ fn common_inputs_stay_while_their_session_is_connected_or_a_retry_needs_them() {
     harness.submit(user, 1, template_with_input(1), 1);
     harness.submit(user, 2, template_with_input(2), 1);
     let attempts = harness.take_assigned(worker);
+    // File 1 stays for a retry of the failed task. File 2 stays only while the user is connected.
     harness.fail(worker, attempts[0]);
     harness.succeed(worker, attempts[1]);
     harness.advance(UNNEEDED_GRACE);

@@ -1,6 +1,11 @@
 //! Tests for recomputing lost site outputs, which are files that a task left at its site for later
 //! tasks. In most tests, task 1 produced the file, task 2 reads it, and task 3 is the master's
 //! rerun of task 1.
+//!
+//! `Harness::with_output` starts with the file `SITE_OUTPUT` at the foreman "f2" (`holder`).
+//! `offer(holder, 0)` takes that site's cores away, so that the reader runs at the other site.
+//! `request_missing` asks the master for the file, which its own store lacks. `SITE_OUTPUT + 1` is
+//! a file with different contents.
 
 use muster_master::MasterEvent;
 use muster_proto::limits::{FOREMAN_GRACE, SESSIONS_MAX, SITE_OUTPUT_GRACE, UNNEEDED_GRACE};
@@ -174,6 +179,7 @@ fn a_disconnected_site_is_awaited_as_long_as_recomputing_would_take() {
     let holder = harness.add_foreman("f2");
     harness.tick();
     assert_eq!(
+        // The original holder is told to free its copy, because the other site now has the file.
         retentions(&harness.take_frames(holder)),
         [(Retention::Freed, false)]
     );
@@ -292,7 +298,8 @@ fn the_inputs_of_a_task_are_kept_as_long_as_its_site_outputs() {
     harness.finish(holder, attempt, &[SITE_OUTPUT]);
     let user = harness.add_user();
     harness.deliver(user, &[1]);
-    // The original session could still submit more tasks, so evict it with new sessions.
+    // The submitting session could still add tasks with the same input, which would keep the file.
+    // Open so many new sessions that the master forgets that session.
     for session in 0..=SESSIONS_MAX as u64 {
         harness.receive(
             user,
@@ -319,6 +326,7 @@ fn users_cannot_submit_in_the_recomputation_session() {
     harness.receive(
         user,
         Submit {
+            // The session id that the master reserves for its own recomputations.
             session: u64::MAX,
             sequence: 1,
             template: template(0).into(),

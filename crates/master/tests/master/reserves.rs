@@ -28,6 +28,7 @@ fn reserves_are_filled_round_robin_and_a_site_prefers_its_reserved_tasks() {
 
     let order = Vec::from_iter((0..5).map(|_| north.finish_task(&mut harness)));
 
+    // The preference has a limit: north takes south's older task 4 before its own task 9.
     assert_eq!(order, [3, 5, 7, 4, 9]);
     assert!(
         harness
@@ -78,6 +79,8 @@ fn reserve_results_are_accepted_except_for_immediate_failures() {
         .outcomes()
         .into_iter()
         .map(|outcome| (outcome.task.0, outcome.attempts));
+    // (task, attempts). Task 4 succeeded after two evictions, and task 6 failed after 600 s. Task 8
+    // failed immediately, so it has no outcome.
     assert_eq!(Vec::from_iter(outcomes), [(4, 3), (6, 1)]);
     assert!(harness.status().losses.contains(&("evicted".to_owned(), 2)));
 }
@@ -92,6 +95,7 @@ fn master_restored_from_an_older_backup_accepts_a_reserve_result_once() {
     let mut restored = Harness::with(&backup, |config| {
         (config.take_over, config.location) = (Some(Epoch(1)), 2)
     });
+    // The site has run task 2 from its reserve, and reports the result twice.
     site.reserve.remove(&TaskId(2));
     site.connect(&mut restored, "north");
     restored.succeed(site.link, first(2));
@@ -129,6 +133,7 @@ fn unsuitable_tasks_are_never_in_a_reserve() {
             ..template(0)
         },
         Template {
+            // These inputs exceed the site's `input_bytes_max`.
             inputs: (0..=100).map(input).collect(),
             ..template(0)
         },
@@ -137,6 +142,7 @@ fn unsuitable_tasks_are_never_in_a_reserve() {
     }
     harness.submit_tasks(template(0), 1);
 
+    // Task 1 is running, and tasks 3 to 8 are the unsuitable ones.
     assert_eq!(Site::new(&mut harness, "north").reserved_tasks(), [2, 9]);
 }
 
@@ -145,6 +151,7 @@ fn a_higher_priority_replaces_a_full_reserve() {
     let mut harness = Harness::new();
     harness.submit_tasks(template(0), 100);
     let mut site = Site::new(&mut harness, "north");
+    // Task 1 is running, and the reserve is full with 32 tasks.
     assert_eq!(site.reserved_tasks(), Vec::from_iter(2..34));
 
     let mut urgent = template(0);
@@ -153,6 +160,7 @@ fn a_higher_priority_replaces_a_full_reserve() {
     site.update(&mut harness);
 
     assert!(
+        // The reserve has the first 32 urgent tasks, and at most 16 of the earlier tasks.
         site.reserved_tasks().ends_with(&Vec::from_iter(101..133))
             && site.reserved_tasks().len() <= 48
     );
@@ -186,6 +194,7 @@ fn a_restarted_master_remembers_reserves_whose_withdrawal_was_not_confirmed() {
         let user = harness.add_user();
         harness.receive(user, WithdrawReserves {});
         if is_confirmed {
+            // The sites' replies to a status query confirm that they have seen the withdrawal.
             harness.status();
         }
 
@@ -216,6 +225,7 @@ fn suspending_the_master_does_not_use_up_a_sites_grace_period() {
     let (mut harness, _, south) = two_sites();
     harness.disconnect(south.link);
 
+    // Jump 8 hours without any ticks, as if the process was suspended.
     harness.now = harness.now + Span::secs(8 * 3_600);
     harness.tick();
     assert_eq!(harness.counts().leased, 2);
@@ -304,7 +314,9 @@ impl Site {
     }
 }
 
-/// Returns a master with ten tasks, each with a different input, and two sites that share them.
+/// Returns a master with ten tasks, each with a different input, and the sites north and south.
+/// North runs task 1 and has 3, 5, 7 and 9 in its reserve. South runs task 2 and has 4, 6, 8 and
+/// 10.
 fn two_sites() -> (Harness, Site, Site) {
     let mut harness = Harness::new();
     let [mut north, mut south] = ["north", "south"].map(|name| Site::new(&mut harness, name));

@@ -1,6 +1,10 @@
-//! Tests of a master that restarts from its journal. Each start has a new *epoch*, and
-//! `attempt_no(e, n)` is attempt `n` of epoch `e`. A *lessee* is a child that may hold leases. The
-//! restarted master waits for each lessee's *inventory*, the list of attempts that it still holds.
+//! Tests of a master that restarts from its journal. Starts are numbered by their *epoch*, so
+//! `attempt_no(2, 1)` is a task's first attempt after the first restart. `template(n)` returns the
+//! settings for tasks with `n` retries.
+//!
+//! A *lessee* is a child (a worker or foreman) that may hold leases. The restarted master waits for
+//! each lessee's *inventory*, the list of attempts that it still holds, which `list_held` sends. If
+//! a foreman stays away for `FOREMAN_GRACE`, a `Cleared` record says that it is no longer a lessee.
 
 use muster_master::MasterEvent;
 use muster_proto::limits::FOREMAN_GRACE;
@@ -230,6 +234,7 @@ fn batch_job_outcome_counts_as_delivered_after_a_crash() {
     let attempt = harness.take_assigned(worker)[0];
     harness.succeed(worker, attempt);
 
+    // The crash loses all records after the outcome (`Accounted`), including that of its delivery.
     while !matches!(
         harness.journal.last(),
         Some(muster_master::MasterEvent::Accounted(_))
@@ -247,6 +252,8 @@ fn m11_task_numbers_lost_in_a_crash_do_not_keep_their_submitter() {
         muster_proto::Role::Submitter,
         "carol",
     ));
+    // The journal records the submitter and then the three tasks. The crash loses the second
+    // record.
     harness.submit(carol, 1, template(0), 3);
     assert!(matches!(
         harness.journal.pop(),
