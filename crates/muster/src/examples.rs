@@ -509,6 +509,7 @@ mod tests {
         let mut checked = 0;
         for page in pages {
             let text = fs::read_to_string(&page).expect("the Markdown file is readable");
+            // The text between each pair of backticks.
             let spans = text
                 .lines()
                 .flat_map(|line| line.split('`').skip(1).step_by(2));

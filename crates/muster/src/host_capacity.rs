@@ -24,6 +24,7 @@ impl HostCapacity {
         HostCapacity::of(host::Grant::current())
     }
 
+    /// Returns the capacity within `grant`, the resources that a batch system has allocated.
     pub fn of(grant: &host::Grant) -> HostCapacity {
         HostCapacity {
             cores: grant.usable_cores(),
@@ -114,7 +115,7 @@ impl HostCapacity {
         let workers_that_fit =
             (self.cores / cores).min(u32::try_from(limit_by_memory).unwrap_or(u32::MAX));
         // For GPU tasks, plan a single large worker, because only the first worker gets the host's
-        // GPUs.
+        // GPUs. For example, eight workers with one core become one worker with eight cores.
         let (sites, workers, cores) = if task.gpus > 0 {
             (
                 sites.min(1),
@@ -175,6 +176,7 @@ mod tests {
             memory_bytes,
             ..Resources::default()
         };
+        // Returns (number of workers, cores per worker) for a task and a number of sites.
         let workers = |task: &Resources, sites| {
             let plan = capacity
                 .plan(task, sites, None)

@@ -74,6 +74,8 @@ fn choose(matches: &ArgMatches) -> Option<SiteKeys> {
         {
             SiteKeys::find(option_value("site")?)
         }
+        // Any other command uses the keys of the project that it contacts. A local run contacts no
+        // project.
         _ => site_keys::for_project(
             option_value("project")
                 .or(option_value("on"))
@@ -92,7 +94,9 @@ fn runs_locally(command: &str) -> bool {
         || command.starts_with("__")
 }
 
-/// Returns whether the account has a project of this name outside the site's federation.
+/// Returns whether the account has its own project of this name, distinct from the site's. That is
+/// so if the account's master state belongs to another federation, or if the site keeps a separate
+/// master state under the same name.
 fn has_project_outside_site(site: &SiteKeys, project: &str) -> bool {
     let federation = dirs::state()
         .ok()

@@ -288,6 +288,7 @@ fn main() -> process::ExitCode {
     {
         muster_executor::run_fork_server();
     }
+    // Act as a Slurm command, such as `sbatch`, if invoked as one.
     if let Some(code) = muster_slurm::run(env::args_os().collect()) {
         return code.into();
     }

@@ -2,7 +2,7 @@
 //!
 //! `selection` finds the tasks, and a `Run` downloads their results. `other_tasks` looks up the
 //! outcomes of tasks whose results this command does not receive. The exit status is 0 only if
-//! every selected task is known to have succeeded (guarantee M12).
+//! every selected task is known to have succeeded.
 
 mod other_tasks;
 mod selection;
@@ -168,8 +168,9 @@ impl<'a> Waiter<'a> {
             let is_selected =
                 |task| selection.awaited.contains(task) || self.run.has_received(task);
             if selection.master_name_if_all.is_some() {
-                // Also warn about possibly corrupt results that an earlier command fetched, but do
-                // not let them affect the exit status.
+                // `report_overlaps` warns about results that may be corrupt. For `all`, also report
+                // the results that an earlier command fetched, but do not let them affect the exit
+                // status.
                 report_overlaps(client, exit, |task| !is_selected(task), print_note).await;
             }
             Ok(report_overlaps(client, exit, is_selected, print_note).await)
@@ -265,9 +266,9 @@ async fn complete(
     let Some((name, previous_wait)) = last_wait else {
         return Ok(exit);
     };
-    // `all` excludes results that an earlier wait collected, so repeating a failed `wait all` would
-    // otherwise succeed. Keep the earlier failure, unless that wait ran to completion and there are
-    // new tasks.
+    // Suppose that `wait all` collects a failed task and exits with an error. A second `wait all`
+    // finds nothing left to collect, and would succeed. So repeat the earlier failure, unless that
+    // wait ran to completion and there are new tasks.
     let has_new_tasks = !received.is_empty() || !selection.awaited.is_empty();
     if previous_wait.exit != ExitCode::Success && !(previous_wait.is_complete && has_new_tasks) {
         eprintln!(
@@ -276,6 +277,7 @@ async fn complete(
         exit = worse(exit, previous_wait.exit);
     }
     let numbering = client.numbering().await?;
+    // Report tasks that this computer submitted, but that the master no longer has.
     let losses = SubmitHistory::read(name, &numbering)?.take_unreported_losses();
     if !losses.latest.is_empty() {
         let tasks = losses.latest.ranges().collect();

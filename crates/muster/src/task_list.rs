@@ -35,8 +35,8 @@ pub enum ListFormat {
 pub struct TaskFilter {
     ranges: Vec<TaskRange>,
     property: Option<Property>,
-    /// For the selectors `last` and `here`, the batch of submitted tasks that the selector refers
-    /// to.
+    /// The submission that the selector refers to, if it is `here` (the latest from this directory)
+    /// or asks for the latest from this computer.
     last: Option<LastSubmit>,
 }
 
@@ -203,7 +203,7 @@ impl TaskFilter {
         Ok(())
     }
 
-    /// Checks that the master has not lost or reused the task numbers in `self.last`.
+    /// Checks that the master has not lost or reused the task numbers of the selected submission.
     async fn check_last(&self, client: &Client) -> Result<(), CommandError> {
         if self.last.is_some() {
             self.check_last_in(&client.numbering().await?)?;

@@ -3,8 +3,8 @@
 //! [`replica`] runs one replica: its links, clients and journal. [`CatalogClient`] sends requests
 //! to any replica and follows the leader. Two modules build on the client: [`register`] keeps a
 //! name registered, and [`watch`] maintains a local list of registered items. The list stays
-//! available while the catalog is unreachable, so running work is unaffected (guarantee C8).
-//! [`gateway`] serves the catalog's entries over HTTP.
+//! available while the catalog is unreachable, so running work is unaffected. [`gateway`] serves
+//! the catalog's entries over HTTP.
 //!
 //! The catalog's data and its Raft replication are implemented in the `muster-catalog` crate.
 

@@ -208,8 +208,8 @@ impl Diagnostic for DaemonError {
     }
 }
 
-/// Time limit for a graceful shutdown, chosen so that a daemon exits within ten seconds of SIGTERM
-/// (guarantee D2).
+/// Time limit for a graceful shutdown, chosen so that a daemon exits within the promised ten
+/// seconds of SIGTERM.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Interval at which a daemon updates its registration in the catalog.

@@ -111,6 +111,7 @@ fn install(args: &InstallArgs, command_line: clap::Command) -> Result<ExitCode, 
     if let Some(daemon) = &daemon {
         daemon.service_name().clone_into(&mut name);
     }
+    // What restarts services on this host: systemd, cron or nothing.
     let manager = Manager::find();
     // Without systemd or cron, reject a new service, but allow changes to an existing service.
     // `muster up` installs services on such hosts too, and the user must be able to change their
@@ -120,6 +121,7 @@ fn install(args: &InstallArgs, command_line: clap::Command) -> Result<ExitCode, 
     }
     let mut definition = ServiceDefinition::new(&name, &args.words)?;
     if let Some(daemon) = &daemon {
+        // Use the daemon's separate state directory, if it has one.
         definition = daemon.place(definition);
     }
     let address = converge(manager, &definition)?;
@@ -151,6 +153,7 @@ fn install(args: &InstallArgs, command_line: clap::Command) -> Result<ExitCode, 
                 .iter()
                 .any(|argument| argument.starts_with("--keys")) =>
         {
+            // Make the new catalog the user's default, unless there already is one.
             text += &describe_steps(own_catalog::adopt(manager, &address)?)
         }
         Some(_) | None => warn_of_missing_link(&definition, &address),
@@ -220,9 +223,10 @@ fn warn_of_missing_link(definition: &ServiceDefinition, address: &str) {
 fn service_name_for(parsed: &ArgMatches) -> Option<String> {
     let (role, args) = parsed.subcommand()?;
     let value_of = |option: &str| args.get_one::<String>(option).cloned();
-    // Hosts that share a home directory also share their list of services. If another host has
-    // taken the default name, a replica or standby on this host needs the alternative name. A
-    // service that is already installed under the alternative name keeps that name.
+    // Hosts that share a home directory also share their list of services, so another host may have
+    // taken the default name. For example, if host A runs the master of project P, a standby on
+    // host B is named `muster-standby-P`. A service that is already installed under the alternative
+    // name keeps that name.
     let choose_name = |name: String, alternative_name: String| match services::find_here(&name) {
         Ok(_) if definition::open(&alternative_name, None).is_err() => name,
         Ok(_) | Err(_) => alternative_name,

@@ -35,6 +35,7 @@ pub fn sites(args: &SitesArgs) -> Result<ExitCode, CommandError> {
         let Value::Foreman(registration) = &entry.item.value else {
             continue;
         };
+        // The key has the form SITE/FOREMAN.
         let (name, foreman) = entry
             .key
             .name
@@ -42,6 +43,7 @@ pub fn sites(args: &SitesArgs) -> Result<ExitCode, CommandError> {
             .unwrap_or((&entry.key.name, ""));
         let site = sites.entry(name.to_owned()).or_default();
         site.workers += u64::from(registration.workers);
+        // Foremen register thousandths of a core.
         site.cores += registration.cores / 1_000;
         site.names.push(foreman.to_owned());
         let mut json = Map::new();

@@ -74,6 +74,7 @@ pub fn status(args: &StatusArgs) -> Result<ExitCode, CommandError> {
             is_verbose: args.verbose,
             has_invited_people: !args.json && has_invited_people(&master, client),
         };
+        // The clock counts microseconds, and `live.add` takes milliseconds.
         let clock = Clock::start();
         loop {
             live.add(
@@ -81,6 +82,8 @@ pub fn status(args: &StatusArgs) -> Result<ExitCode, CommandError> {
                 with_own_tunnels(client.status().await?),
             );
             if !has_stalled_disk(&live.status) {
+                // Give up on the reasons if the disk stalls meanwhile, because the request may
+                // hang.
                 tokio::select! {
                     added = add_reasons(client, &mut live) => added?,
                     stalled = wait_for_stall(client) => live.add(clock.now().0 / 1_000, stalled?),
@@ -131,7 +134,8 @@ async fn wait_for_stall(client: &Client) -> Result<StatusReply, CommandError> {
 
 /// Asks the master for the reasons behind any waiting or failed tasks.
 async fn add_reasons(client: &Client, live: &mut LiveProject) -> Result<(), CommandError> {
-    // A foreman reports epoch 0, and knows neither wait reasons nor failures.
+    // The epoch counts a master's starts, so 0 means that a foreman answered. A foreman knows
+    // neither wait reasons nor failures.
     let (is_master, phases) = (live.status.epoch > 0, live.phases());
     if is_master && live.status.tasks.waiting > 0 {
         live.overview.queues = client.overview().await?.unwrap_or_default().queues;
@@ -151,11 +155,12 @@ async fn add_reasons(client: &Client, live: &mut LiveProject) -> Result<(), Comm
     Ok(())
 }
 
-/// Groups the failed tasks that have not been retried by their failure pattern. Returns each
-/// group's size and first task, largest group first.
+/// Groups similar failed tasks, leaving out the tasks that `muster retry` has resubmitted. Returns
+/// each group's size and first task, largest group first.
 ///
-/// Adds to `superseded_count` the number of tasks that `muster retry` would skip. Reads at most
-/// [`FAILURE_PAGES_MAX`] pages of tasks.
+/// A failed task is superseded if retrying it could overwrite the results of a later run. The
+/// number of such tasks is added to `superseded_count`. Reads at most [`FAILURE_PAGES_MAX`] pages
+/// of tasks.
 async fn group_unretried(
     client: &Client,
     superseded_count: &mut u64,

@@ -26,6 +26,7 @@ pub use crate::args::SubmitArgs;
 
 /// Plans and submits the tasks. With `--wait`, also waits for them.
 pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
+    // With `--in-place`, a marker file lets workers check that they see this same directory.
     let (_marker, in_place) = args.tasks.mark_directory(MarkerLifetime::Queue)?.unzip();
     let (spec, planning) = (args.spec(in_place), &args.planning);
     let master_name = args
@@ -48,6 +49,7 @@ pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
     print_warnings(plan.ensemble.surplus_predecessors_warning());
     plan.start.context = Some(context);
     let has_tasks = plan.ensemble.task_count() > 0;
+    // When resuming, these tasks of the earlier run are kept instead of being submitted again.
     let kept_tasks =
         planning.complete(&mut plan, &args.master, &args.after, &LoggedEnds::default())?;
     if planning.dry_run {
@@ -135,7 +137,8 @@ fn estimate_size(args: &SubmitArgs, plan: &RunPlan) -> QueueSize {
     };
     let count = count.saturating_add(args.on_done.is_some().into());
     let bytes = count.saturating_mul(task.weight() as u64);
-    // A new task template is needed whenever the resource request differs from the previous task's.
+    // Consecutive tasks share one template (their common settings) while they request the same
+    // resources. For example, tasks that request 1, 1, 4 and 1 cores need three templates.
     let requests = (0..).map_while(|row| ensemble.request_of(row));
     let mut previous_request = None;
     let templates = requests

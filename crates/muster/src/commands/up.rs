@@ -39,8 +39,8 @@ pub struct UpArgs {
     /// Where to start workers [default: the batch system detected on this host, otherwise local]
     #[arg(long = "pool", value_name = "SYSTEM", value_enum)]
     system: Option<PoolChoice>,
-    // Keep this field before `options`. Both read the same arguments, and clap consumes them when
-    // it parses `options`.
+    // `given` holds the same arguments as `options`, but as unparsed text. It must come first,
+    // because clap consumes the arguments when it parses `options`.
     #[command(flatten)]
     given: AsGiven,
     #[command(flatten)]
@@ -51,6 +51,7 @@ pub struct UpArgs {
 pub fn up(args: &UpArgs) -> Result<ExitCode, CommandError> {
     muster_deploy::services::environment::warn_of_fatal_limits();
     let (name, choice) = (&args.name, args.system.unwrap_or(PoolChoice::Auto));
+    // This account has joined as a remote site, and the master runs elsewhere.
     if account::is_joined_site_only(name)? {
         return up_without_master(&joined_site::plan(
             &Site::named(name)?,
@@ -60,6 +61,7 @@ pub fn up(args: &UpArgs) -> Result<ExitCode, CommandError> {
     }
     account::may_run(Role::Master, "home").map_err(ClusterError::MayNotRunMaster)?;
     Daemon::master(name)?.on_this_host()?;
+    // An account that may not run a foreman starts only the master.
     let has_site = account::may_run(Role::Foreman, name).is_ok();
     let site = has_site
         .then(|| SitePlan::new(name, SiteKind::OfProject, choice, &args.options))

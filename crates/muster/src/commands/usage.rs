@@ -75,6 +75,7 @@ enum Column {
 
 #[derive(Debug, Default)]
 struct Sum {
+    /// What the tasks consumed.
     used: Usage,
     /// Time allocated to batch jobs, whether or not tasks used it.
     paid: Usage,
@@ -85,6 +86,7 @@ type Sums = BTreeMap<Vec<String>, Sum>;
 
 /// Prints the totals, ordered by descending core time.
 pub fn usage(args: &UsageArgs) -> Result<ExitCode, CommandError> {
+    // A `Span` holds microseconds.
     let (since_ms, mut sums) = (wall_ms().saturating_sub(args.since.0 / 1_000), Sums::new());
     if args.all_sites || args.on.is_some() {
         for (account, usage) in args.fetch_from_masters(since_ms)? {
@@ -101,6 +103,7 @@ pub fn usage(args: &UsageArgs) -> Result<ExitCode, CommandError> {
                     site,
                     project,
                     person,
+                    // An entry with a pool describes that pool's batch jobs, not tasks.
                     paid: pool.map(|_| usage),
                     ..SiteTask::default()
                 },

@@ -85,6 +85,7 @@ impl WaitArgs {
     fn people(&self, client: &Client) -> Result<People, ClientError> {
         if !self.everyone {
             Ok(People::Caller)
+        // `Role::User`, tested next, is the role of the federation's owner.
         } else if client.user().role == Role::User {
             Ok(People::Everyone)
         } else {
@@ -104,6 +105,8 @@ async fn discard(
     if !client.user().role.may_submit() {
         return Err(ClientError::NotAllowed(client.user().clone()).into());
     }
+    // `numbering` lists the task numbers that the master has issued. Discard nothing if the user's
+    // numbers may now mean other tasks.
     let numbering = client.numbering().await?;
     let checked = filter.check_last_in(&numbering).map_err(CommandError::from);
     if let Err(error) = checked.and_then(|()| check_not_reissued(selector, master_name, &numbering))
@@ -122,8 +125,7 @@ async fn discard(
     note_results_of_others(client, &states, people);
     let mut discarded = TaskSet::default();
     for entry in states.iter().filter(|entry| people.include(entry)) {
-        // Without exact states, it is unknown which results are undelivered, so mark every finished
-        // task.
+        // If the master does not report which results are undelivered, mark every finished task.
         if entry.is_undelivered || !is_exact && entry.state != KnownState::Open {
             let mut ended: Vec<TaskId> = tasks_of(entry.range).collect();
             if people == People::Caller {

@@ -61,6 +61,7 @@ pub fn web(args: &WebArgs) -> Result<ExitCode, CommandError> {
             .unzip();
         let earlier_address = earlier_address
             .filter(|address| args.listen.port() == 0 && address.ip() == args.listen.ip());
+        // Try the previous address first, and fall back to `--listen`.
         let candidates = Vec::from_iter(earlier_address.into_iter().chain([args.listen]));
         let listener = TcpListener::bind(&candidates[..])
             .await

@@ -217,6 +217,7 @@ pub fn worker(args: &WorkerArgs) -> Result<(), CommandError> {
         source: args.file_source,
         features: args.all_features(gpus.count()),
         topology: host::detect_topology(cores, &gpus, pinning),
+        // Cores that the batch job was granted on this node, but that the worker does not offer.
         unoffered_cores: args
             .requested
             .map_or(0, |_| grant.cores_on_node().saturating_sub(cores)),
@@ -295,6 +296,7 @@ impl WorkerArgs {
                 .options_with_keys(PathBuf::new(), state_dir, None)?,
             None => self.daemon.options(state_dir, None)?,
         };
+        // Keys are not hidden from tasks if the worker only serves the command that started it.
         let serves_one_command = self.inherit_environment && self.daemon.is_embedded();
         let protection = (!serves_one_command)
             .then(|| {
@@ -328,6 +330,7 @@ impl WorkerArgs {
     /// depends on the parent.
     fn start_timers(&self, clock: Clock, deadline: Option<Time>) -> Option<Arc<ParentState>> {
         let parent_state = Arc::new(ParentState::default());
+        // Adds `--result-timeout` to a timeout while the worker holds undelivered results.
         let extend_for_results = |timeout: Span| {
             let (state, extension) = (
                 Arc::clone(&parent_state),
@@ -361,6 +364,7 @@ impl WorkerArgs {
         if let Some(deadline) = deadline {
             timed_exit::exit_at(clock, deadline);
         }
+        // Exit almost at once after the first connection has been lost.
         if self.single_shot {
             let state = Arc::clone(&parent_state);
             timed_exit::exit_after(

@@ -3,7 +3,8 @@
 use muster_proto::catalog::Value;
 use serde_json::{Map, Value as Json, json};
 
-/// Returns the value of an item as JSON fields.
+/// Returns the value of an item as JSON fields. The catalog stores cores and weights in
+/// thousandths.
 pub fn item_json(value: &Value) -> Map<String, Json> {
     let json = match value {
         Value::Project(project) => json!({

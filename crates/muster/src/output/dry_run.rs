@@ -28,6 +28,7 @@ pub fn dry_run(
     mut input_files: InputFiles,
     files: Option<(&EnsembleSpec, &PlaceholderText)>,
 ) -> Result<ExitCode, CommandError> {
+    // The template holds what all tasks share, including their common inputs.
     let template = ensemble.template(&mut input_files)?;
     let mut stdout = io::stdout().lock();
     for row in 0..ensemble.task_count() {

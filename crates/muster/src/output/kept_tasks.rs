@@ -1,4 +1,4 @@
-//! Reports the tasks that `--resume` skips because it keeps their earlier results.
+//! Reports the *kept* tasks: `--resume` keeps their earlier results instead of running them again.
 
 use muster_frontend::run::KeptTasks;
 use muster_proto::diagnostic::ExitCode;
@@ -6,10 +6,10 @@ use muster_proto::text::quantity::counted;
 
 use super::print_warnings;
 
-/// Reports the skipped tasks, and returns the command's exit code.
+/// Reports the kept tasks, and returns the command's exit code.
 ///
-/// Success becomes failure in two cases: a skipped task had failed in the earlier run, or an output
-/// that a skipped task stored at a site cannot be restored.
+/// Success becomes failure in two cases: a kept task had failed in the earlier run, or its output
+/// was stored at a site and cannot be restored (`has_blocked_output`).
 pub fn report_kept(kept: &KeptTasks, exit: ExitCode) -> ExitCode {
     print_warnings(kept.warnings());
     if kept.unrepeated > 0 {

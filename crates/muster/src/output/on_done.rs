@@ -10,6 +10,8 @@ pub fn run_on_done(command: Option<&str>, exit: ExitCode) {
     let Some(command) = command.filter(|_| exit != ExitCode::Interrupted) else {
         return;
     };
+    // `BASH_OR_SH` is a command line that runs its next argument in bash, or in sh if there is no
+    // bash. Its first element is the program, `/bin/sh`.
     let mut shell = Command::new("/bin/sh");
     shell
         .args(&BASH_OR_SH[1..])

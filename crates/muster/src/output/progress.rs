@@ -29,9 +29,9 @@ enum Style {
     Lines,
     /// Bars that are redrawn in place.
     Bars {
-        /// Number of lines currently on the screen.
+        /// Number of lines currently on the screen; 0 while the bars are erased.
         drawn: usize,
-        /// The lines that were drawn last.
+        /// The latest text of the bars, which `restore` draws again after they were erased.
         lines: Vec<String>,
     },
 }

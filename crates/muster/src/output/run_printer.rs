@@ -72,13 +72,14 @@ pub struct RunPrinter {
     /// The `--output` patterns that have matched nothing so far, per submit. The key is the
     /// submit's first task, or `None` for the tasks that this command submitted itself.
     patterns: BTreeMap<Option<TaskId>, UnmatchedPatterns>,
-    /// Two sets: the unsuccessful tasks that have been retried (index 0), and their retries (index
-    /// 1). Only retries in `watched` are included.
+    /// For example, if task 3 failed and this command also waits for its retry, task 9, then the
+    /// first set holds 3 and the second holds 9.
     superseded: [TaskSet; 2],
     /// The description of this command's own submit.
     own_submit: Option<SubmitDescription>,
-    /// Whether each one-time warning was printed: discarded files (index 0), and a worker
-    /// environment that differs from the user's (index 1).
+    /// Whether each one-time warning was printed. The first is about files that a task wrote but
+    /// did not declare as outputs. The second is about a worker environment that differs from the
+    /// user's.
     has_warned: [bool; 2],
     /// Whether an error other than a task failure has occurred.
     has_error: bool,
@@ -207,6 +208,7 @@ impl RunPrinter {
     /// Counts a finished task, and prints its output.
     fn add_ended(&mut self, task: &DeliveredTask<'_>, mut output: TaskStreams) -> io::Result<()> {
         let outcome = task.outcome;
+        // It is an error if the task's output files could not be saved.
         self.has_error |= !task.is_placed;
         // Do not count a failure if the command also waits for the task's retry.
         let retry = task.listed.and_then(|record| record.retried_as);
@@ -219,8 +221,8 @@ impl RunPrinter {
         } else if self.add_notes(task, &output) && self.style != PrintStyle::Exec {
             self.count(task, false);
             if self.format != StreamFormat::Json {
-                // Drop the task's error output, because one warning reports the missing program for
-                // all tasks.
+                // `add_notes` has found that the task's program is missing. Drop the task's error
+                // output, because one warning reports this for all tasks.
                 output.stderr = StreamContents::default();
             }
         } else {
@@ -385,6 +387,8 @@ impl RunObserver for RunPrinter {
             RunEvent::Unreadable(ensemble, rows) => {
                 self.add_unreadable(ensemble, rows).map_err(stdout_error)?
             }
+            // This row has nothing to print. Add empty output, so that `--keep-order` moves past
+            // it.
             RunEvent::Taken(row) => self
                 .streams
                 .add(row, TaggedStreams::default())

@@ -138,6 +138,7 @@ impl Streams {
         } = &self.order
             && (early.range(*next..).next().is_some() || !spilled.is_empty())
         {
+            // Fill the unfinished row with empty output, which releases the rows behind it.
             self.add(*next, TaggedStreams::default())?;
         }
         Ok(())

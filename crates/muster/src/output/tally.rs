@@ -140,7 +140,8 @@ impl Tally {
     /// Records why the first blocked task cannot run. The next status update clears the reason.
     pub fn set_blocked_reason(&mut self, reason: String) {
         self.notes.insert(0, reason);
-        // Count the run as stalled only if the project has no tasks from other commands.
+        // Count the run as stalled only if the project has no tasks from other commands, which
+        // `running.1` indicates.
         self.is_halted |= !self.running.1;
     }
 
@@ -256,6 +257,7 @@ pub(super) mod tests {
     #[test]
     fn summary_counts_outcomes_and_retry_causes() {
         let mut tally = Tally::new(4);
+        // Task ID, outcome, number of attempts. `Vec::new` produces an empty command line.
         tally.count(&outcome(1, ran(Ok(()), ""), 1), Some(Vec::new));
         tally.count(&outcome(2, ran(Ok(()), ""), 3), Some(Vec::new));
         tally.count(

@@ -130,7 +130,8 @@ impl UnmatchedPatterns {
     }
 }
 
-/// Replaces each placeholder with wildcards that match any argument, including a path.
+/// Replaces each placeholder with wildcards that match any argument, including a path. For example,
+/// `out/r{}_*.txt` becomes `out/**/*_*.txt`.
 fn widen_placeholders(pattern: &str) -> String {
     let mut widened = String::new();
     let mut rest = pattern;

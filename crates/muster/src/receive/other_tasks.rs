@@ -43,10 +43,10 @@ pub async fn await_ends(
         if !still_open.is_empty() {
             sleep(POLL_INTERVAL).await;
         }
-        // Tasks outside this batch were not polled, so they still count as open.
+        // Tasks outside this batch were not polled, so they still count as unfinished.
         still_open.extend(open.ranges().flat_map(|range| batch.absent_in(range)));
         open = still_open;
-        // Next, poll only the lowest-numbered open tasks, to limit the size of the request.
+        // Next, poll only the lowest-numbered unfinished tasks, to limit the size of the request.
         let first = open.ranges().next().unwrap_or_default().0;
         batch = open
             .present_in((first, TaskId(first.0 + TASKS_PER_POLL_MAX)))

@@ -1,8 +1,8 @@
 //! Resolves the selector of `muster wait`, such as `1-100`, `@category` or `all`, into two sets.
 //!
-//! *Awaited* tasks determine the exit status. *Watched* tasks have their results downloaded. For
-//! example, another person's task is normally awaited but not watched. A task is *pending* while it
-//! is unfinished or its result is undelivered.
+//! `awaited` determines the exit status, and `watched` says which results to download. For example,
+//! another person's task normally affects the exit status, but its result is not downloaded. A task
+//! is *pending* while it is unfinished or its result is undelivered.
 
 use std::collections::BTreeMap;
 
@@ -93,6 +93,8 @@ impl WaitSelection {
             selection.awaited.insert(retry);
             selection.last_known = retry;
         }
+        // If the master cannot report these states, `pending` is `None` and every selected result
+        // is requested.
         let states = client.durable_states(&selection.awaited).await?;
         let pending = states
             .as_deref()

@@ -89,7 +89,8 @@ pub fn addresses_for_nodes(local: SocketAddr) -> Vec<String> {
 /// unqualified names are kept only if there is nothing else.
 pub fn for_other_hosts(mut texts: Vec<String>) -> Vec<String> {
     let is_unqualified = |text: &String| text.parse::<SocketAddr>().is_err() && !text.contains('.');
-    // Lower is better, and `false` sorts first. Only the addresses with the best rank are kept.
+    // Keep only the best kind of address: IP addresses and full names, then unqualified names such
+    // as `head`, then loopback addresses. The lowest rank is best, and `false` sorts first.
     let rank = |text: &String| (is_loopback(text), is_unqualified(text));
     let best = texts.iter().map(rank).min();
     texts.retain(|text| Some(rank(text)) == best);

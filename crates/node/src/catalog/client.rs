@@ -1,8 +1,10 @@
 //! A client of the catalog: sends requests to any replica, and retries until a deadline.
 //!
-//! Commands are numbered within a session, so a command whose response was lost can be resent and
-//! is still applied only once (guarantee C10). After the deadline, [`CatalogError`] reports whether
-//! the change may have been applied.
+//! Commands are numbered within a session, and the catalog applies each number only once. A command
+//! whose response was lost can therefore be resent. After the deadline, [`CatalogError`] reports
+//! whether the change may have been applied.
+//!
+//! A revision is a position in the catalog's history of changes.
 
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -232,8 +234,9 @@ impl CatalogClient {
                 return Err(unexpected_response(&response));
             };
             match reply {
-                // The catalog evicted the session before this command was first sent, so it is safe
-                // to retry in another session.
+                // The catalog has evicted the session. If the command was sent only once, it was
+                // not applied, so retry in another session. If it was resent, an earlier copy may
+                // have been applied before the eviction.
                 CommandReply::Refused(Refusal::UnknownSession) if is_first_attempt => continue,
                 CommandReply::Refused(Refusal::UnknownSession) => {
                     return Err(CatalogError::OutcomeUnknown);
@@ -253,8 +256,8 @@ impl CatalogClient {
         }
     }
 
-    /// Returns the item stored under `key`, if any. The second value is the emptied response page,
-    /// which has the catalog's revision and the age of the data.
+    /// Returns the item stored under `key`, if any. Also returns the rest of the response, which
+    /// has the catalog's revision and the age of the data.
     ///
     /// # Errors
     /// See [`CatalogError`].

@@ -76,8 +76,9 @@ async fn try_to_raise(
         .await?
         .0
     {
-        // `LAST_VERSION` is the last wire version without claims. `None` (no answer) compares
-        // lower.
+        // A replica's wire protocol version shows whether it was upgraded: versions up to
+        // `LAST_VERSION` lack claims. A replica that does not answer yields `None`, which is less
+        // than any `Some`, and so counts as not upgraded.
         if let Value::Member(member) = &entry.item.value
             && wire_version_of(member, credentials).await <= Some(LAST_VERSION)
         {

@@ -106,7 +106,7 @@ pub(super) struct ClientConnection {
     credentials: Arc<Credentials>,
     clock: Clock,
     requests: mpsc::Receiver<PendingRequest>,
-    /// The configured replicas.
+    /// The addresses of the configured replicas, and of the replicas discovered since.
     replicas: Vec<String>,
     /// The replica list stored on disk if this host has joined a federation. It is updated when the
     /// membership changes.
@@ -462,8 +462,8 @@ impl ClientConnection {
             reply,
         } = request;
         if self.version <= LAST_VERSION && needs_upgrade(&operation) {
-            // Refuse the operation locally, because an older replica would close the connection on
-            // receiving it.
+            // The replica uses the old wire version 8 (`LAST_VERSION`), and would close the
+            // connection on receiving this operation. Refuse the operation locally instead.
             let refused = CommandReply::Refused(Refusal::NeedsUpgrade);
             reply.send(Ok(Response::Applied(refused))).ok();
             return;

@@ -220,8 +220,8 @@ impl ReplicaLinks {
         }
     }
 
-    /// Returns one state machine input per link, with its round-trip time and whether the peer
-    /// accepts forwarded requests.
+    /// Reports each link to the replica's state machine: its round-trip time, and whether the peer
+    /// accepts forwarded client requests (from wire version 10).
     pub(super) fn measure(&self) -> Vec<ReplicaInput> {
         let measure =
             |(node, ActiveLink { link, .. }): (&NodeId, &ActiveLink)| ReplicaInput::LinkMeasured {
@@ -487,7 +487,7 @@ const SIMULTANEOUS_DIAL_WINDOW: Span = Span::secs(2);
 /// The time limit for the first frame.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum delay between dials. It is short so that a restarted replica can vote soon and writes
-/// resume within 5 s (guarantee C2).
+/// resume within the promised 5 s.
 const REDIAL_DELAY_MAX: Duration = Duration::from_millis(500);
 /// How long a peer gets to close a link itself.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);

@@ -66,8 +66,9 @@ async fn register_if_changed(
         addresses: addresses.clone(),
     };
     let result = client.command(command.clone(), REQUEST_TIMEOUT).await;
-    // The catalog does not accept `MoveReplica` yet. If all other replicas answer and are new
-    // enough, raise the catalog's command version and try again.
+    // The catalog's command version, which determines the commands that it accepts, is too low for
+    // `MoveReplica`. If all other replicas answer with wire version 10 or later, they understand
+    // that command, so raise the command version and try again.
     if result == Err(CatalogError::Refused(Refusal::NeedsUpgrade)) {
         for member in &others {
             if wire_version_of(member, credentials).await < Some(TENTH_VERSION) {

@@ -1,7 +1,8 @@
 //! Keeps a daemon's name registered in the catalog for as long as the daemon runs.
 //!
-//! A master also sends a claim, which binds the name to the master's id. Two projects therefore
-//! cannot use the same name.
+//! A registration expires unless it is renewed. A master also sends a claim, which binds the name
+//! to the master's id, so that two projects cannot use the same name. The catalog supports claims
+//! only once all its replicas have been upgraded.
 
 use std::time::Duration;
 
@@ -22,8 +23,8 @@ pub struct Claim {
     pub replaces: bool,
     /// Whether to delay the claim until nobody has the name registered.
     ///
-    /// Set if another master was running under the name. That master may have registered without a
-    /// claim, and then the catalog would not stop this claim from taking its name.
+    /// Set if another master was running under the name. If that master registered without a claim,
+    /// the catalog does not protect its name, and this claim would take the name away from it.
     pub waits_for_name: bool,
     /// The catalog's refusal is sent here when a newer process or another project takes over the
     /// name.
@@ -157,7 +158,8 @@ struct Registration {
     is_registered: bool,
     /// The value last stored in the catalog.
     published: Option<Value>,
-    /// The epoch with which the project was last registered; `None` until the first success.
+    /// The master's epoch (a number that increases at each start) at the last successful
+    /// registration; `None` until then.
     epoch: Option<Epoch>,
     /// Consecutive claims rejected because the catalog does not support claims yet.
     unsupported_claims: u32,
@@ -262,8 +264,8 @@ impl Registration {
 /// Waits up to `delay` for the value to change. Changes in quick succession are combined. Returns
 /// whether the sender was dropped.
 async fn wait_for_change(values: &mut watch::Receiver<Value>, delay: Duration) -> bool {
-    // Align renewals with the slow tick, so that they share a wake-up and a packet with other
-    // periodic work.
+    // Renew at the next tick of the process's shared periodic timer, so that renewals share a
+    // wake-up and a packet with other periodic work.
     let deadline = if delay == RENEW_INTERVAL {
         muster_transport::runtime::next_slow_tick()
     } else {

@@ -2,8 +2,8 @@
 //!
 //! Each iteration of the loop is called a turn. A turn passes a bounded number of queued inputs to
 //! the state machine, followed by a tick, and performs the resulting outputs. The turn then writes
-//! one batch to the journal and flushes each link that has new frames. A turn only blocks while the
-//! journal is rewritten.
+//! one batch to the journal and flushes each link that has new frames. A turn does not wait for the
+//! disk, except while the journal is compacted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -390,6 +390,7 @@ impl Replica {
         if self.clients.len() >= CLIENTS_MAX {
             return client.outbox.close(CloseCode::Full);
         }
+        // Only clients with wire version 10 or later are sent this message.
         if client.outbox.version() >= TENTH_VERSION {
             let addresses = Addresses {
                 seen_from: address.ip().to_canonical().to_string(),

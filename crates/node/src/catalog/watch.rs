@@ -16,8 +16,7 @@ pub type KnownItems = Option<BTreeMap<String, Item>>;
 
 /// Keeps `items` up to date with the registered items of `kind`, until its receivers are dropped.
 ///
-/// Keeps the last known items while the catalog is unreachable, so that running work is unaffected
-/// (guarantee C8).
+/// Keeps the last known items while the catalog is unreachable, so that running work is unaffected.
 pub async fn watch_items(client: CatalogClient, kind: KeyKind, items: watch::Sender<KnownItems>) {
     let filter = Filter {
         kind,

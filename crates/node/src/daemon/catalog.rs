@@ -135,7 +135,8 @@ async fn open_gateway(address: SocketAddr) -> Result<gateway::Gateway, DaemonErr
     Ok(gateway)
 }
 
-/// Starts the tasks that keep the replica's certificate, trusted keys and command version current.
+/// Starts the background tasks that renew the replica's certificate, exchange trusted keys, and
+/// enable newer catalog commands once all replicas support them.
 async fn start_maintenance_tasks(
     options: &CatalogOptions,
     credentials: &Arc<Credentials>,

@@ -207,8 +207,9 @@ fn compact<S: RecordedState>(
     drop(state);
     muster_transport::memory::release_freed();
     if let Some(file) = history_file {
-        // The history file will soon be the only trace of these records, so sync it before they are
-        // dropped. Their entries were written to that file while this thread read the journal.
+        // Sync the history file before the old records are dropped, because it will then be their
+        // only trace. The daemon has added these records to the history file in the time that this
+        // thread took to read the journal.
         File::open(file)?.sync_data()?;
     }
     compaction.write(records)

@@ -419,8 +419,8 @@ pub(super) async fn open(
     local: Option<SocketAddr>,
 ) -> (CatalogClient, OwnAddresses) {
     let client = CatalogClient::new(discovery.catalog.clone(), Arc::clone(credentials));
-    // Treat replicas as parents for credentials, because they forward certificate requests and the
-    // list of trusted keys.
+    // A daemon asks its parents for certificates and for the list of trusted keys. Replicas forward
+    // these too, so list them as parents for that purpose.
     for address in resolve(&discovery.catalog).await {
         credentials.add_parent(address);
     }
@@ -432,9 +432,8 @@ pub(super) async fn open(
 /// Records in `book` which sites should have a link to the master, so that a missing link can be
 /// reported.
 ///
-/// A site is expected only if two consecutive checks find it in the catalog. Normally the site must
-/// also serve no project at all. If the master is behind NAT, sites that serve other projects are
-/// expected too.
+/// A site is expected if its foreman is registered but serves no project, in two consecutive
+/// checks. If this master is behind NAT, sites that already serve other projects are expected too.
 async fn track_expected_sites(
     foremen: watch::Receiver<KnownItems>,
     own_addresses: OwnAddresses,

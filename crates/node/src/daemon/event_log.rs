@@ -96,7 +96,8 @@ pub(super) struct EventLog {
     unwritten: Vec<u8>,
     /// The journal record that the last line belongs to.
     logged: Lsn,
-    /// The finished tasks already logged for the record `logged`.
+    /// The finished tasks that already have a line for the journal record `logged`. If that record
+    /// is replayed after a crash, these tasks are not logged twice.
     logged_tasks: BTreeSet<TaskId>,
     /// The last logged size of each pool, keyed by site and pool name.
     pools: BTreeMap<(String, String), PoolSize>,
@@ -133,9 +134,9 @@ impl EventLog {
         Ok(log)
     }
 
-    /// Returns the last journal record that is known to be fully logged. One record can cause
-    /// several lines, so the record of the last line does not count: a crash may have cut its lines
-    /// short.
+    /// Returns the last journal record that is known to be fully logged. If the last line belongs
+    /// to record 5, this is record 4, because a record can cause several lines and a crash may have
+    /// lost the remaining lines of record 5.
     pub(super) fn logged(&self) -> Lsn {
         Lsn(self.logged.0.saturating_sub(1))
     }
@@ -212,6 +213,7 @@ impl EventLog {
     /// Adds an event that took place at `at_ms`.
     pub(super) fn add(&mut self, entry: &LogEntry, at_ms: u64) -> io::Result<()> {
         self.begin_record(entry.lsn);
+        // An event that is replayed from the journal gets no time, because it did not happen now.
         self.append_entry(entry, (!entry.is_replayed).then_some(at_ms));
         self.write()
     }
@@ -495,6 +497,7 @@ mod tests {
     use super::*;
     use crate::driver::LocalEffects;
 
+    /// Returns an entry in which the journal record `lsn` ends the given tasks.
     fn ended_entry(lsn: u64, tasks: std::ops::Range<u64>) -> LogEntry {
         let tasks = tasks.map(|task| {
             let outcome = Outcome {
@@ -556,6 +559,7 @@ mod tests {
 
         handle.perform(LogRequest::Add(ended_entry(3, 1..3)));
         handle.perform(LogRequest::Add(ended_entry(4, 3..5)));
+        // Record 3 (tasks 1 and 2) becomes durable, but record 4 does not.
         handle.release(Lsn(3));
         drop(handle);
         thread.join().expect("no panic");
@@ -574,6 +578,7 @@ mod tests {
         assert_eq!(logged_task_ids(&log), [1, 2, 3, 4, 5]);
         let path = dir.path().join("events.jsonl");
         let mut text = fs::read(&path).expect("the log file is readable");
+        // Simulate a crash: the line of task 5 is cut short and followed by zeros.
         text.truncate(text.len() - 9);
         text.extend([0; 20]);
         fs::write(&path, text).expect("the write succeeds");
@@ -660,6 +665,7 @@ mod tests {
             position = lines.end;
         }
 
+        // 400 tasks and one load sample.
         assert_eq!(read.lines().count(), 401);
         assert!(logged_task_ids(&log)[0] > 200);
         assert!(

@@ -162,6 +162,7 @@ pub fn run_foreman(options: &ForemanOptions) -> Result<(), DaemonError> {
     let common = &options.common;
     state::create_dir(&common.state_dir)?;
     let clock = Clock::start();
+    // The spool is the foreman's durable state, which is rebuilt from its journal.
     let spool = open_state::<Spool>(&common.state_dir, JournalHistory::Compacted)?;
     let credentials = load_identity(options)?;
     credentials.redeem_tokens_of(crate::pools::pools_of(&common.state_dir));
@@ -225,7 +226,8 @@ pub fn run_foreman(options: &ForemanOptions) -> Result<(), DaemonError> {
     })
 }
 
-/// Applies the options that `ForemanConfig` does not cover, and replays the task log, if any.
+/// Applies the options that `ForemanConfig` does not cover. With a task log, also enables usage
+/// accounting, which imports earlier usage from that log if it has none yet.
 fn configure(foreman: Foreman, options: &ForemanOptions) -> Foreman {
     let foreman = foreman
         .with_pool_table()
@@ -285,6 +287,7 @@ fn open_store(
         store_dir::relocate_store(&common.state_dir, scratch, &spooled)?;
     }
     let (store, files) = store_dir::open_journaled_store(&common.state_dir, common.durability)?;
+    // Mark the cached files that the journal does not refer to, so that each is verified once.
     store.distrust(
         files
             .iter()

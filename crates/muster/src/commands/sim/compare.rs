@@ -1,5 +1,6 @@
-//! `muster sim compare`: compares simulated runs. Each *side* of a comparison is one scenario,
-//! variant or saved report, with one run per seed.
+//! `muster sim compare`: compares simulated runs. Each *side* of a comparison is a scenario or a
+//! saved report, with one run per seed. For example, one scenario with `--set fast_abort=2,3` gives
+//! two sides.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -84,7 +85,7 @@ enum SideSource {
     Scenario(Box<Simulation>),
 }
 
-/// Converts entries to sides, running the simulations that have no saved report.
+/// Builds one side from each source, simulating the scenarios among them.
 fn build_sides(entries: Vec<SideSource>, seed: u64, seeds: u64) -> Result<Vec<Side>, CommandError> {
     let (mut sides, mut simulations) = (Vec::new(), Vec::new());
     for entry in entries {
@@ -115,9 +116,10 @@ fn build_sides(entries: Vec<SideSource>, seed: u64, seeds: u64) -> Result<Vec<Si
     Ok(sides)
 }
 
-/// Returns a simulation for each combination of a scenario's variant with a set of `--set` values.
-/// A variant is a named set of overrides in the scenario file. A scenario without variants is used
-/// as it is.
+/// Returns the simulations for one scenario file. The file may define variants, which are named
+/// sets of overrides. Each variant is combined with each list of `--set` overrides, so two variants
+/// and `--set fast_abort=2,3` give four simulations. A scenario without variants counts as one
+/// variant.
 fn scenarios(
     source: &ScenarioSource,
     settings: &[Vec<Override>],
@@ -130,7 +132,7 @@ fn scenarios(
     let mut entries = Vec::new();
     for (name, changes) in &variants {
         for setting in settings {
-            // Command-line settings come last, so that they override the variant's.
+            // The `--set` overrides come last, so that they take precedence over the variant's.
             let set = [changes.as_slice(), setting].concat();
             let name = match settings.len() {
                 1 => name.clone(),

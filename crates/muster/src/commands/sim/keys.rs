@@ -64,7 +64,8 @@ pub fn keys(args: &KeysArgs) -> Result<ExitCode, CommandError> {
     print(&table.to_string())
 }
 
-/// Parses the tables under the manual's "Keys" heading, finding columns by their headers.
+/// Parses the manual's "Keys" section. Each subheading names a TOML table, such as `[[pool]]`, and
+/// is followed by a Markdown table of its keys. The column "is" holds the description.
 fn read_keys(manual: &str) -> Vec<Key> {
     let keys = manual.split("\n## Keys\n").nth(1).unwrap_or_default();
     let keys = keys.split("\n## ").next().unwrap_or_default();
@@ -77,6 +78,7 @@ fn read_keys(manual: &str) -> Vec<Key> {
                 .unwrap_or_default()
                 .replace('`', "");
         } else if line == "`link` and `lan` are tables:" {
+            // These two TOML tables are introduced by a sentence instead of a heading.
             "link, lan".clone_into(&mut table);
         }
         let row = line.strip_prefix('|').and_then(|row| row.strip_suffix('|'));

@@ -132,11 +132,12 @@ fn rule_run_times(args: &MakeflowArgs, makeflow: &Makeflow) -> Result<Vec<u64>, 
         Err(_) if args.log.is_none() => BTreeMap::new(),
         Err(source) => return Err(FileError::new(path, source).into()),
     };
+    // The `--seconds` values by category. The key "" holds the value without a category.
     let mut overrides: BTreeMap<&str, u64> = BTreeMap::new();
     for text in &args.seconds {
         let (category, seconds) = text.rsplit_once('=').unwrap_or(("", text));
         let seconds: Option<f64> = seconds.parse().ok().filter(|seconds| *seconds >= 0.0);
-        // `Unsupported` completes the sentence that begins with "this".
+        // The text ends with "this" because `Unsupported` appends the rest of the sentence.
         let syntax_error = || {
             Unsupported(format!(
                 "--seconds {text}: write SECONDS or CATEGORY=SECONDS; this"

@@ -76,6 +76,7 @@ pub fn run(args: &ReplayArgs) -> Result<ExitCode, CommandError> {
         );
         escape_lines(&format!(
             "{}{}\nThe real makespan is {real}.\n\n",
+            // `starts` counts the master's starts. It is 0 for `last`, which has no journal.
             if journaled.starts > 0 {
                 statistics.text()
             } else {
@@ -152,6 +153,7 @@ fn read_journal(dir: &Path, logged: &LoggedRun) -> Result<JournaledRun, CommandE
     for record in journal::read(dir)? {
         let (lsn, bytes) = record?;
         let event = MasterEvent::decode(&bytes);
+        // A master's journal begins with an event that records the master's start.
         let is_master_journal =
             matches!(event, Ok(MasterEvent::Opened(_) | MasterEvent::Restored(_)))
                 || run.starts > 0;

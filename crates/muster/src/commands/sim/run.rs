@@ -110,7 +110,7 @@ fn simulate_sweep(
     })
 }
 
-/// Averages each setting's results over all seeds.
+/// Averages each simulation's results over all seeds.
 fn means(
     name: &str,
     settings: &[Simulation],
@@ -166,7 +166,7 @@ fn json_line(report: &RunReport) -> Result<String, CommandError> {
     Ok(json + "\n")
 }
 
-/// Prints the names of the scenario's variants.
+/// Prints the names of the scenario's variants (named sets of overrides in its file).
 fn print_variants(source: &ScenarioSource) -> Result<(), CommandError> {
     let variants = source.variants()?;
     if !variants.is_empty() {

@@ -7,8 +7,9 @@
 //! The simulation knows nothing of the real run. The exception is `LimitCase::Replay`, whose
 //! scenario is built from the real run's event log.
 //!
-//! Workloads come in three groups, each with its own way of running: `WorkloadKind`, `LimitCase`
-//! and `SiteCase`.
+//! Workloads come in three groups. A `WorkloadKind` is a basic workload of sleeping tasks. A
+//! `LimitCase` tests a limit of the simulator, such as a saturated master or a full network link. A
+//! `SiteCase` is a scenario file that drives both the real run and the simulation.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -109,8 +110,9 @@ pub fn run(args: &ValidateArgs) -> Result<ExitCode, CommandError> {
     }
     let mut slow_master = None;
     for (case, name, description) in LimitCase::ALL.into_iter().filter(|case| is_chosen(case.1)) {
-        // Cases with a foreman count slow the master down to saturate it. Measure that master's
-        // costs once.
+        // If `foremen()` is set, the case deliberately slows the master down until its CPU is
+        // saturated. The simulator needs the costs of that slowed master, so measure them once for
+        // all such cases.
         if case.foremen().is_some() && slow_master.is_none() {
             eprintln!("muster: measuring the costs of a master");
             slow_master = Some(runtime.block_on(measure_slow_master(scratch.path()))?);
@@ -186,7 +188,8 @@ fn parse(name: &str, scenario: &str) -> Result<Scenario, SimError> {
     })
 }
 
-/// Runs a case's tasks on real processes, with their state in `dir`.
+/// Runs a case's tasks on real processes, with their state in `dir`. `layers` holds the tasks in
+/// batches, in the order in which they are submitted.
 async fn run_case(
     case: LimitCase,
     dir: &Path,

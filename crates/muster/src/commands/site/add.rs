@@ -93,7 +93,8 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
     }
     master.project = master.project.or(record.project.clone());
     let project = match master.master {
-        // Only an address was given. Send a read-only request to learn the project's name.
+        // Only an address was given. Send a read-only request, because the project's name is
+        // returned along with the reply.
         Some(_) => primary::request(&master.location(), &CopyRequest::ListStandbyHosts)?.0,
         None => master.name()?,
     };
@@ -144,6 +145,7 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
     ))
 }
 
+/// Describes what the remote host should set up.
 fn build_site_spec(
     args: &AddArgs,
     project: &str,
@@ -181,6 +183,7 @@ fn refuse_unreachable(host: &str, ports: &[Listening]) -> Result<(), SiteError> 
     }
 }
 
+/// Starts a catalog on this host, unless the federation already has one.
 fn start_first_replica(master: &MasterAddressArgs) -> Result<(), CommandError> {
     if master
         .catalog
@@ -246,6 +249,7 @@ fn set_up(
     Ok(answer?)
 }
 
+/// Waits until the foreman has connected, the replica can vote, and the standby is in sync.
 fn wait_until_complete(
     args: &AddArgs,
     authority: &Authority,

@@ -86,7 +86,8 @@ fn describe_admission(
 }
 
 fn describe_budget(budget: &Budget, usage: &UsageTable) -> String {
-    // Count only the usage of tasks. An account with a pool holds the time of batch jobs.
+    // Usage is recorded both for tasks and for each pool's batch jobs. Only the tasks count here,
+    // and their entries have no pool.
     let covered = usage
         .since(hour_of(budget.since_ms))
         .filter(|(account, _)| {

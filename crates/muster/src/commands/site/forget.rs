@@ -24,6 +24,7 @@ pub struct ForgetArgs {
 /// results.
 pub fn forget(args: &ForgetArgs) -> Result<ExitCode, CommandError> {
     let name = &args.site;
+    // Returns `None` if the master does not know the site.
     let is_lost = |status: StatusReply| {
         let mut sites = status.activity?.sites.into_iter();
         Some(sites.find(|activity| activity.site == *name)?.is_lost())
@@ -38,6 +39,7 @@ pub fn forget(args: &ForgetArgs) -> Result<ExitCode, CommandError> {
             Some(false) => return Ok(Some("is connected, or its results may still arrive")),
             Some(true) => client.forget_site(name.clone()).await?,
         }
+        // Check that the master no longer lists the site.
         Ok(is_lost(client.status().await?)
             .map(|_| "is still known: the master may run an earlier release"))
     })?;

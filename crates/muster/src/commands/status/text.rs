@@ -71,8 +71,8 @@ pub(super) fn describe(live: &LiveProject, details: Details) -> String {
     if !live.sites().is_empty() {
         text += &tables::sites(live.sites()).columns_plain();
     }
-    // Show these tables even without `--verbose` in two cases: the status comes from a foreman
-    // (which reports epoch 0), or from an older master that reports no site activity.
+    // Without `--verbose`, show these tables only for a foreman, or for an older master that
+    // reports no site activity. The epoch counts a master's starts, so 0 means a foreman.
     if details.is_verbose || status.epoch == 0 || status.activity.is_none() {
         text += &link_table(&status.links);
         text += &site_table(&status.sites);
@@ -169,7 +169,8 @@ fn describe_waits(live: &LiveProject) -> Vec<String> {
         Some((_, wait)) => wait.cause.is_turn() && wait.pool_notes.is_empty(),
         None => !queue.is_blocked,
     };
-    // Merge the queues that wait for the same reason, as (number of tasks, first queue).
+    // The master reports waiting tasks in queues, each with one reason. Merge the queues with the
+    // same reason, as (total number of tasks, first queue).
     let mut groups: Vec<(u64, &WaitingQueue)> = Vec::new();
     for queue in live
         .overview
@@ -277,6 +278,7 @@ fn describe_reserves(status: &StatusReply) -> Vec<String> {
         .collect()
 }
 
+/// Returns a line for each way in which workers hide their keys from tasks.
 fn describe_protection(status: &StatusReply) -> Vec<String> {
     let lines = (status.protection.iter()).map(|(mechanism, workers)| {
         format!("{}: {}", counted(workers, "worker"), mechanism.describe())
@@ -407,6 +409,7 @@ mod tests {
         };
         let mut live = project();
         live.overview.queues = vec![
+            // First task, number of tasks, cause. `Next` means that they only need a free slot.
             queue(1, 30, WaitCause::Next),
             queue(31, 3, too_large.clone()),
             queue(34, 2, too_large),

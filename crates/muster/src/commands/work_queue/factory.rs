@@ -214,8 +214,8 @@ impl WorkQueueFactoryArgs {
     }
 }
 
-/// Polls the configuration file and the manager. Replaces the pool if the manager's address
-/// changes.
+/// Polls the configuration file and the manager, and replaces the pool if the manager's address
+/// changes. `args` is `cli_args` merged with the latest valid configuration file.
 async fn run_control_loop(
     cli_args: &WorkQueueFactoryArgs,
     mut args: WorkQueueFactoryArgs,

@@ -40,6 +40,7 @@ pub(super) struct FactoryPool {
 impl FactoryPool {
     /// Validates the batch system options.
     pub fn check(args: &WorkQueueFactoryArgs, system: &BatchSystem) -> Result<(), CommandError> {
+        // "0" is a placeholder for the pool ID.
         let checked = definition(args, system.clone(), "0").check_options();
         Ok(checked.map_err(|refusal| SystemError(std::io::Error::other(refusal)))?)
     }
@@ -136,14 +137,15 @@ impl FactoryPool {
             .final_refusal()
             .filter(|_| args.end_with_input && pool.jobs.is_empty())
         {
-            // A workflow started this factory, so no user can resume the pool. Fail instead of
-            // letting the workflow wait forever.
+            // `end_with_input` means that a workflow started this factory. The pool has given up
+            // submitting jobs and no user can resume it, so fail instead of letting the workflow
+            // wait forever.
             return Err(SystemError(std::io::Error::other(reason)).into());
         }
-        // `pool.misfit` explains why some tasks do not fit this pool's workers. A workflow can
-        // start several factories, and routes each task to its factory by requesting a special
-        // resource. If that resource is the reason, the task is meant for another factory, so do
-        // not warn.
+        // `misfit` explains why some tasks do not fit this pool's workers. A workflow can start
+        // several factories, and each task selects its factory by requesting a resource whose name
+        // contains `OPTIONS_RESOURCE`. If that resource is the reason, the task is meant for
+        // another factory, so do not warn.
         let is_for_other_factory = args.fit_tasks && pool.misfit.contains(OPTIONS_RESOURCE);
         Ok((!pool.misfit.is_empty() && !is_for_other_factory)
             .then(|| format!("no job is submitted for some tasks: {}", pool.misfit)))
@@ -151,8 +153,9 @@ impl FactoryPool {
 
     /// Stops all workers and waits for them to exit.
     ///
-    /// Local workers exit when the lock is released, and hold a shared lock until they have exited.
-    /// Taking the exclusive lock again therefore waits for the last worker.
+    /// The factory holds an exclusive file lock, and each local worker waits for a shared lock on
+    /// the same file. When the factory unlocks, the workers get their locks and shut down. They
+    /// hold the locks until they exit, so locking the file again waits for the last worker.
     pub fn remove(mut self) -> Result<(), CommandError> {
         self.definition.desired = self
             .lock
@@ -242,6 +245,7 @@ fn definition(args: &WorkQueueFactoryArgs, system: BatchSystem, id: &str) -> Def
             .iter()
             .map(|(name, value)| format!("export {name}={}", quote(value))),
     );
+    // With `fit_tasks`, each batch job is sized for the one task that it will run.
     let default_idle_s = if args.fit_tasks {
         FITTED_IDLE_S
     } else {

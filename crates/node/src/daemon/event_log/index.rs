@@ -144,6 +144,7 @@ mod tests {
     #[test]
     fn end_time_implying_a_start_before_submission_is_cleared() {
         let mut index = Index::default();
+        // The task is submitted at 50 s and runs for 3 s, so it cannot end before 53 s.
         index.add_submit(TaskId(1), 1, Some(50_000));
         let checked_end_time = |run_ended_ms| {
             let line = format!(
@@ -165,6 +166,7 @@ mod tests {
         for (start, task) in (0..).zip([700, 3, 255, 256, u64::MAX]) {
             index.add_ended(TaskId(task), &(start..start + 1));
         }
+        // Returns (task id, offset of its line). Here the offset is the order of insertion.
         let lookup = |tasks: RangeInclusive<u64>| {
             let lines = index.ended(TaskId(*tasks.start())..=TaskId(*tasks.end()));
             lines

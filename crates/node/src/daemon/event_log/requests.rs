@@ -22,8 +22,9 @@ type TimedRequest = (LogRequest, u64);
 
 /// Sends requests to the thread that owns the log.
 ///
-/// An event is held back until its journal record is durable. Otherwise a task could finish again
-/// after a crash and be logged twice. A query waits for all earlier events.
+/// An event is held back until its journal record is durable. Otherwise, a crash could lose the
+/// record of a task's outcome after that outcome was logged. The task would then finish again and
+/// be logged twice. A query waits for all earlier events.
 #[derive(Debug)]
 pub(in crate::daemon) struct EventLogHandle {
     requests: Sender<TimedRequest>,
@@ -200,8 +201,8 @@ impl EventLog {
     }
 }
 
-/// Merges task records from the log (`tasks`) with the master's own records of unfinished (`open`)
-/// and finished (`ended`) tasks. Returns as many JSON lines as fit in a frame.
+/// Merges the task records from the log with the master's own records of unfinished and finished
+/// tasks. Returns as many JSON lines as fit in a frame.
 ///
 /// If a finished task has both records, the logged record is used. Only the fields that can change
 /// after a task has finished are taken from the master's record.

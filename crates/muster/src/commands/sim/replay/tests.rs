@@ -23,6 +23,7 @@ fn statistics_match_the_journal() {
         (1, 1, 1)
     );
     assert_eq!((statistics.attempts, statistics.starts), (9, 1));
+    // Three tasks of the category "fit" ran, for 2, 4 and 6 s.
     let fit = statistics.categories["fit"];
     assert_eq!((fit.runs, fit.mean_s, fit.longest_s), (3, 4.0, 6.0));
     assert!((fit.sd_s - (8.0_f64 / 3.0).sqrt()).abs() < 1e-9, "{fit:?}");
@@ -96,6 +97,7 @@ fn only_master_journals_with_outcomes_are_replayable() {
     for (name, events, message) in [
         ("unmeasured", &events()[..2], "no task has run"),
         ("empty", &events()[..1], "no tasks were submitted"),
+        // Without the master's `Opened` event, the journal is taken for a foreman's.
         ("foreman", &events()[1..], "a foreman's journal"),
     ] {
         let error = read(name, events).expect_err("the journal is rejected");
@@ -118,7 +120,8 @@ fn all_algorithms_are_simulated_by_default() {
         seed: 0,
         json: false,
     };
-    // Each count includes the baseline simulation, which has no overrides.
+    // Each count includes one baseline simulation without overrides. So the six algorithms give 6 +
+    // 1 simulations, and two algorithms with two `fast_abort` values give 2 * 2 + 1.
     let count = |args| settings(&args).map(|settings| settings.len());
     assert_eq!(
         count(args(&[], &[])).expect("the default options are valid"),
@@ -211,6 +214,7 @@ fn events() -> Vec<MasterEvent> {
             keys: Vec::new(),
         }),
         MasterEvent::Accounted(vec![
+            // Task ID, number of attempts, outcome.
             outcome(1, 1, ran("w1", 2, Ok(()))),
             outcome(2, 2, ran("w2", 4, Ok(()))),
             outcome(3, 2, ran("w1", 6, Err(Failure::Exit(3)))),
