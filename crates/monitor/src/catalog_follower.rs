@@ -22,6 +22,7 @@ pub struct CatalogFollower {
     client: CatalogClient,
     credentials: Arc<Credentials>,
     view: RefCell<CatalogView>,
+    /// Polls the lists of projects and foremen.
     lists_poll: Poll,
     replicas: Poll,
 }
@@ -72,6 +73,7 @@ impl CatalogFollower {
         let (projects, foremen) =
             tokio::try_join!(self.list(KeyKind::Project), self.list(KeyKind::Foreman))?;
         let mut sites: BTreeMap<String, SiteActivity> = BTreeMap::new();
+        // Add up the foremen of each site. The part of a foreman's key before `/` is its site.
         for entry in foremen {
             if let (Value::Foreman(foreman), Some((name, _))) =
                 (entry.item.value, entry.key.name.split_once('/'))
@@ -94,7 +96,8 @@ impl CatalogFollower {
     }
 
     async fn fetch_replicas(&self) {
-        // Keep the last known members. `fetch_lists` reports the error.
+        // On an error, keep the last known replicas but mark their roles as unknown. `fetch_lists`
+        // reports the error.
         let Ok(members) = self.list(KeyKind::Member).await else {
             self.view
                 .borrow_mut()
@@ -147,5 +150,5 @@ const LISTS_AGE_MAX: Duration = Duration::from_secs(2);
 const REPLICAS_AGE_MAX: Duration = Duration::from_secs(5);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 const REFRESH_WAIT_MAX: Duration = Duration::from_millis(700);
-/// The maximum number of departed sites to remember.
+/// The maximum number of sites to remember after they are gone from the catalog.
 const GONE_SITES_MAX: usize = 1_000;

@@ -29,7 +29,7 @@ pub struct ProjectFollower {
     project: RefCell<LiveProject>,
     overview: Poll,
     status: Poll,
-    /// The failed task count and the master's time when the failure groups were last fetched.
+    /// `(number of failed tasks, the master's clock in ms)` at the last `fetch_failures` request.
     last_failures_fetch: Cell<(u64, u64)>,
 }
 

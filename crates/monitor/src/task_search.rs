@@ -41,11 +41,13 @@ pub(crate) async fn find_tasks(
         filter.kind,
         PhaseFilter::In(Phase::Done | Phase::Failed | Phase::Cancelled)
     );
+    // Ask where the unfinished tasks currently are, unless the filter excludes them anyway.
     let locations = if includes_unfinished {
         TaskPlaces::query(client).await?
     } else {
         TaskPlaces::default()
     };
+    // `filter.like` names an example task. Only tasks that failed in the same way match.
     let wanted_failure = match filter.like {
         Some(task) => Some(
             fetch_record(client, task)

@@ -133,7 +133,8 @@ async fn update(view: &RefCell<View>, follower: &ProjectFollower) -> Duration {
     follower.workers_interval()
 }
 
-/// Returns the most recent failed tasks, at most `FAILED_MAX`.
+/// Returns the most recent failed tasks, at most `FAILED_MAX`. Searches backwards from the newest
+/// task, one range of task numbers per request.
 async fn failed_tasks(client: &Client) -> Result<Vec<TaskRecord>, ClientError> {
     let (numbering, mut failed) = (client.numbering().await?, Vec::new());
     let mut last = numbering.last_task();

@@ -1,6 +1,10 @@
 //! Tests of how the master handles reported results. Each task must get exactly one outcome, even
 //! if results are duplicated or late. Also covers retries, and aborting unusually slow attempts
 //! (stragglers).
+//!
+//! `template(2)` returns task settings that allow two retries. `attempt_no(1, 2)` is a task's
+//! second attempt in epoch 1, that is, before any restart of the master. `finish(.., &[1, 2])`
+//! reports a success whose outputs are sample files 1 and 2.
 
 use muster_proto::limits::{LOSSES_PER_TASK_MAX, WORKER_GRACE};
 use muster_proto::machine::FetchResult;

@@ -8,8 +8,10 @@ use muster_proto::{LinkId, RelPath, TaskId};
 
 use crate::harness::{Harness, digest, file, template};
 
-/// Retries tasks, and returns their `(old, new)` numbers. A task that is paired with a number was
-/// already resubmitted by the user under that number.
+/// Retries tasks, and returns their `(old, new)` numbers.
+///
+/// In `tasks`, `(1, None)` asks the master to resubmit task 1. `(1, Some(3))` tells the master that
+/// the user has already resubmitted task 1 as task 3.
 fn retry(harness: &mut Harness, user: LinkId, tasks: &[(u64, Option<u64>)]) -> Vec<(u64, u64)> {
     let tasks = tasks
         .iter()
@@ -34,7 +36,8 @@ fn template_with_input(n: u8) -> Template {
     template
 }
 
-/// Submits two tasks with an input. The first fails, the second succeeds, and both outcomes are delivered.
+/// Submits two tasks that read sample file 7. Task 1 fails, task 2 succeeds, and both outcomes are
+/// delivered. Returns the harness, the user's link and the worker's link.
 fn master_with_one_failure() -> (Harness, LinkId, LinkId) {
     let mut harness = Harness::new();
     let user = harness.add_user();

@@ -11,7 +11,8 @@ use muster_proto::{LinkId, RelPath, Role, Span, TaskId};
 
 use crate::harness::{Harness, TaskAttempt, attempt_no, digest, file, peer, ran, template};
 
-/// The number of a sample file that is reported as a site output.
+/// The number of a sample file that is reported as a site output. Sample files are 10 bytes long,
+/// so a download appears in `harness.fetches` as `(link, digest, 10)`.
 pub const SITE_OUTPUT: u8 = 107;
 
 impl Harness {
@@ -23,8 +24,8 @@ impl Harness {
         link
     }
 
-    /// Returns a master and the links to two foremen. The first link's foreman has run task 1 and
-    /// holds its site output. The task's outcome is delivered.
+    /// Returns a master and the links to foremen `f2` and `f1`, in that order. `f2` has run task 1
+    /// and holds its site output. The task's outcome is delivered.
     pub fn with_output() -> (Harness, LinkId, LinkId) {
         let mut harness = Harness::new();
         harness.submit_tasks(template(0), 1);
@@ -78,8 +79,9 @@ impl Harness {
     }
 }
 
-/// Returns the retention instructions for `SITE_OUTPUT` in `frames`, each with whether it came
-/// before an acknowledgement.
+/// Returns the master's instructions in `frames` to keep or free `SITE_OUTPUT`. The flag is true if
+/// the instruction precedes the acknowledgement of a result. The order matters because a foreman
+/// may drop a result once it is acknowledged.
 pub fn retentions(frames: &[Frame]) -> Vec<(Retention, bool)> {
     let acked = frames
         .iter()
@@ -104,7 +106,8 @@ fn a_task_that_lacks_its_input_waits_for_the_input_and_not_for_recovery() {
     let attempt = harness.take_assigned(holder)[0];
     harness.disconnect(other);
     let mut harness = harness.restart();
-    // The input's site stays disconnected, so recovery keeps waiting for its inventory.
+    // The input's site stays disconnected, so the restarted master remains in recovery: it is still
+    // waiting to hear which tasks that site runs.
     let other = harness.connect(&peer(Role::Foreman, "f1"));
     harness.offer(other, 8);
     harness.list_held(other, &[attempt]);

@@ -7,7 +7,10 @@ use muster_proto::{LinkId, Role, Span};
 
 use crate::harness::{Harness, TaskAttempt, cancelled, peer, template};
 
-/// Returns a slow worker, a second worker that runs a speculative copy, and their shared attempt.
+/// Runs 11 tasks on a slow worker. Ten finish, and the straggler exceeds 200% of their mean run
+/// time, so a quick worker gets a copy of the same attempt.
+///
+/// Returns the harness, the slow worker, the quick worker and the straggler's attempt.
 fn master_with_speculative_run() -> (Harness, LinkId, LinkId, TaskAttempt) {
     let mut harness = Harness::new();
     let mut speculative_template = template(0);
@@ -91,6 +94,7 @@ fn task_is_retried_only_after_both_runs_are_lost() {
     let (mut harness, slow, quick, straggler) = master_with_speculative_run();
     harness.disconnect(slow);
     harness.advance(WORKER_GRACE);
+    // The 11 original runs and the speculative copy, but no retry yet.
     assert_eq!(harness.counts().attempts, 12);
     harness.lose(quick, straggler, Loss::Evicted);
     let retries = harness.take_assigned(quick);

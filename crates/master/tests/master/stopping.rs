@@ -64,6 +64,7 @@ fn stopped_task_is_cancelled_if_it_does_not_report_in_time() {
     let (user, worker, attempts) = stop_running(&mut harness);
     harness.lose(worker, attempts[0], Loss::Evicted);
     assert_eq!(harness.outcomes().len(), 2);
+    // The other running task has 20 s to report. Check just before and just after that deadline.
     harness.advance(Span::secs(19));
     assert_eq!(harness.take_frames(user), []);
     harness.advance(Span::secs(2));

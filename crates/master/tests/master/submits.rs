@@ -1,5 +1,8 @@
-//! Tests for the submit table. A submit is a group of tasks with a common key and shared limits. A
-//! *row* is a task's position in its submit, and a *run* is a range of consecutive tasks and rows.
+//! Tests for the master's table of submits. A submit is a group of tasks with a common key and
+//! shared limits. A *row* is a task's position in its submit, counted from 0.
+//!
+//! Several frames can add tasks to one submit. A frame with `begins` starts the submit afresh, and
+//! attaches a note to it.
 
 use std::sync::Arc;
 
@@ -53,6 +56,8 @@ fn a_submit_has_its_tasks_and_rows_after_a_restart_and_a_retry() {
     let user = harness.add_user();
     let found = query(&mut harness, user, Some(1), 1).expect("the master has the submit");
     assert_eq!(found.note, b"note");
+    // Tasks 1 to 3 have rows 0 to 2, and tasks 5 and 6 asked for rows 9 and 7. Task 7 is the retry
+    // of task 2, so it inherits row 1.
     assert_eq!(runs(&found), [(1, 0, 3), (5, 9, 1), (6, 7, 1), (7, 1, 1)]);
     let found = query(&mut harness, user, None, 4).expect("the master has the submit");
     assert_eq!((found.key, runs(&found)), (key(2), vec![(4, 0, 1)]));
@@ -115,6 +120,7 @@ fn the_tasks_of_a_submit_share_its_limit_across_sessions() {
         .take_assigned(worker)
         .into_iter()
         .map(|(task, _)| task.0);
+    // One task of each submit runs. Tasks 1 to 4 belong to the first, and 5 and 6 to the second.
     assert_eq!(Vec::from_iter(running), [1, 5]);
 }
 
@@ -138,6 +144,7 @@ fn old_submits_are_forgotten_unless_the_master_has_their_tasks() {
         harness.deliver(user, &[number + 1]);
     }
     let known = [0, 1, count].map(|number| query(&mut harness, user, Some(number), 1).is_some());
+    // Submit 0 is kept because its task is unfinished. Submit 1 is the oldest finished submit.
     assert_eq!(known, [true, false, true]);
 }
 
@@ -197,7 +204,8 @@ fn send(harness: &mut Harness, user: LinkId, submit: Submit) {
     harness.tick();
 }
 
-/// Looks up a submit by its key `number`, or without a key by its tasks from `first` on.
+/// Looks up the submit with the key `number`. If there is no key, searches by task number instead,
+/// starting at `first`.
 fn query(
     harness: &mut Harness,
     user: LinkId,
@@ -218,7 +226,8 @@ fn query(
     info.record
 }
 
-/// Returns the first task, first row and count of each run.
+/// Returns the submit's tasks as ranges of `(first task, first row, count)`. For example, `(1, 0,
+/// 3)` means that tasks 1 to 3 have rows 0 to 2.
 fn runs(record: &SubmitRecord) -> Vec<(u64, u64, u64)> {
     record
         .runs

@@ -17,6 +17,7 @@ fn kill(harness: &mut Harness, worker: LinkId) {
 fn only_the_task_that_kills_its_workers_fails() {
     let mut harness = Harness::new();
     harness.submit_tasks(template(0), 4);
+    // Three workers die while running all four tasks, which makes every task a suspect.
     for name in ["w1", "w2", "w3"] {
         let worker = harness.add_worker(name, 4);
         assert_eq!(harness.take_assigned(worker).len(), 4);
@@ -82,6 +83,8 @@ fn the_last_task_of_a_run_survives_unrelated_evictions() {
     for evictions in 0..12 {
         let worker = harness.add_worker(&format!("w{evictions}"), 2);
         let assigned = harness.take_assigned(worker);
+        // One task finishes on the first worker. The other is evicted 11 times, and finishes on the
+        // last worker.
         if [0, 11].contains(&evictions) {
             harness.succeed(worker, assigned[0]);
         }

@@ -1,5 +1,5 @@
-//! Tests that task states can be queried without the event log, so that exit codes are reliable
-//! (guarantee M12), and that each user receives only their own outcomes.
+//! Tests that task states can be queried without the event log, so that exit codes are reliable,
+//! and that each user receives only their own outcomes.
 
 use muster_master::LogRequest;
 use muster_proto::limits::FAILED_TASK_AGE_MAX;
@@ -15,10 +15,12 @@ fn the_states_of_delivered_tasks_are_known_after_a_week_and_a_restart() {
     let mut harness = Harness::new();
     harness.submit_tasks(template(0), 6);
     let carol = harness.connect(&peer(Role::Submitter, "carol"));
+    // Carol submits two more tasks, which get the numbers 7 and 8.
     harness.submit_as(carol, 8, 1, template(0), 2);
     let (user, worker) = (harness.add_user(), harness.add_worker("w1", 8));
     let mut attempts = harness.take_assigned(worker);
     attempts.sort_unstable();
+    // Tasks 1, 2 and 5 succeed, task 3 fails, and task 4 is cancelled.
     [0, 1, 4]
         .into_iter()
         .for_each(|index| harness.succeed(worker, attempts[index]));
@@ -45,6 +47,7 @@ fn the_states_of_delivered_tasks_are_known_after_a_week_and_a_restart() {
             part.is_own,
         )
     });
+    // Columns: tasks, state, whether the outcome awaits delivery, whether `user` submitted them.
     let expected = [
         (1..=2, Done, false, true),
         (3..=3, Failed, false, true),
@@ -84,6 +87,7 @@ fn open_ended_watch_covers_the_users_current_and_future_tasks() {
         harness.add_user(),
         harness.connect(&peer(Role::Submitter, "carol")),
     );
+    // The owner (session 7) submits tasks 1 and 3. Carol (session 8) submits tasks 2 and 4.
     for sequence in 1..=2 {
         harness.submit_as(owner, 7, sequence, template(0), 1);
         harness.submit_as(carol, 8, sequence, template(0), 1);

@@ -21,6 +21,8 @@ fn failure_under_a_superseded_limit_uses_no_retry_even_after_a_restart() {
     );
     let mut harness = harness.restart();
     let worker = harness.add_worker("late", 1);
+    // The first attempt still had the old time limit, so the task runs again after it times out.
+    // The second attempt has the new limit, so its timeout is final.
     let timed_out = || AttemptEnd::Ran(ran(Err(Failure::TimeLimit), &[]));
 
     harness.end(worker, attempt, timed_out());
@@ -76,6 +78,8 @@ fn failure_limit_cancels_only_its_own_tasks_and_a_retry_resets_it() {
     let first = harness.take_assigned(worker)[0];
     harness.fail(worker, first);
     harness.advance(Span::secs(30));
+    // One failed and four cancelled tasks. The second submit is unaffected. The retry below adds an
+    // eighth task, which must not be cancelled.
     assert_eq!(harness.outcomes().len(), 5);
 
     harness.receive(
@@ -93,6 +97,8 @@ fn failure_limit_cancels_only_its_own_tasks_and_a_retry_resets_it() {
 
 #[test]
 fn resubmit_applies_only_the_options_that_differ_from_the_last_submit() {
+    // `template(n)` allows `n` retries. The user submits with 0 retries and then raises the
+    // priority. Resubmitting with 2 or 0 retries sets the retries, and keeps that priority.
     let updated = TaskChanges {
         priority: Some(5),
         ..TaskChanges::default()
@@ -105,6 +111,7 @@ fn resubmit_applies_only_the_options_that_differ_from_the_last_submit() {
     assert_eq!(TaskChanges::of(&template(0)).resubmit(&changed), updated);
 }
 
+/// Applies `changes` to all tasks. `Some(true)` puts them on hold, and `Some(false)` releases them.
 fn update(harness: &mut Harness, changes: TaskChanges, hold: Option<bool>) {
     let user = harness.add_user();
     harness.receive(

@@ -1,5 +1,9 @@
 //! Tests of user requests: submitting, watching for outcomes, cancelling, and querying the status
 //! and a task's history.
+//!
+//! `submit(user, 1, template(0), 3)` sends request number 1, with three tasks that allow no
+//! retries. `take_gated_frames` pairs each frame with the journal position (LSN) that must be on
+//! disk before the frame is sent.
 
 use muster_proto::limits::UNNEEDED_GRACE;
 use muster_proto::limits::{EXPLAINED_MAX, OUTCOMES_OUT_MAX};
@@ -296,7 +300,8 @@ fn long_task_history_is_truncated() {
         harness.receive(worker, failure(attempt));
     }
     let lines = harness.explain(1);
-    // Five reserved lines are unused: submitter, submit, allocation, checkpoint and mixed inputs.
+    // `EXPLAINED_MAX` leaves space for five optional lines that this task does not have: submitter,
+    // submit, allocation, checkpoint and mixed inputs.
     assert_eq!(lines.len(), EXPLAINED_MAX - 5);
     assert_eq!(lines[0], "1496 earlier events");
 }
@@ -372,6 +377,7 @@ fn a_submitter_touches_only_tasks_of_their_own() {
     };
     let carol = harness.connect(&person(Role::Submitter, "carol"));
     let dave = harness.connect(&person(Role::Submitter, "dave"));
+    // Carol (session 11) submits tasks 3 to 5, and Dave (session 12) submits task 6.
     harness.submit_as(carol, 11, 1, template(0), 3);
     harness.submit_as(dave, 12, 1, template(0), 1);
     assert_eq!(harness.explain(4)[0], "submitted by carol");
@@ -415,6 +421,7 @@ fn a_foreman_of_an_earlier_release_offers_no_data() {
         .take_frames(foreman)
         .pop()
         .expect("the foreman gets the request");
+    // Wire version 1 has no `FindData`, so an old foreman receives `ReadOutput` instead.
     let legacy_frame = {
         let mut bytes = Vec::new();
         request.encode_for(1, &mut bytes);

@@ -1,8 +1,10 @@
 //! Tests for tasks that run with other resources or CPU levels than were submitted. A *CPU level*
 //! is an instruction set version, such as x86-64-v3.
 //!
-//! Automatic allocation adjusts resources to the measured usage. A *second try* is an automatic
-//! rerun after a task exceeded its memory or hit an illegal instruction (signal 4).
+//! Automatic allocation adjusts resources to the measured usage, once five tasks have finished. A
+//! *second try* is an automatic rerun after a task exceeded its memory or hit an illegal
+//! instruction (signal 4). In both cases the master sends the worker a new *template*: the numbered
+//! set of task settings that includes the resources.
 
 use std::sync::Arc;
 
@@ -105,6 +107,7 @@ fn allocation_follows_measured_memory_and_grows_when_exceeded() {
         AttemptEnd::Ran(result_with_memory(Ok(()), 100)),
     );
     let frames = harness.take_frames(worker);
+    // The request drops from 800 MiB to just above the measured 100 MiB.
     let sent = templates(&frames);
     assert_eq!(
         sent.last().map(|sent| sent.resources.memory_bytes),
@@ -137,6 +140,8 @@ fn an_illegal_instruction_is_tried_again_on_a_higher_level_if_there_is_one() {
         Arc::make_mut(&mut ran).measured.processor_level = level;
         AttemptEnd::Ran(ran)
     };
+    // The task crashes on a level 2 CPU. It gets a second attempt only if another worker has a
+    // higher level.
     for (highest, attempts) in [(2, 1), (4, 2)] {
         let mut harness = Harness::new();
         harness.submit_tasks(template(0), 1);
@@ -154,6 +159,7 @@ fn an_illegal_instruction_is_tried_again_on_a_higher_level_if_there_is_one() {
                 ["x86-64-v3"]
             );
         }
+        // With one attempt the task has failed. With two it has no outcome yet.
         assert_eq!(harness.outcomes().len(), 2 - attempts);
     }
 }
@@ -260,6 +266,7 @@ fn m14_a_second_try_fits_a_worker_with_the_processor_that_the_task_needs() {
 
     harness.end(new, attempt, out_of_memory_at(1_000));
 
+    // Doubling would give 2,000 MiB, but the only level 3 worker has 1,500 MiB.
     assert_eq!(last_assigned_memory(&mut harness, old), Some(1_500));
 }
 

@@ -11,6 +11,7 @@ use crate::harness::{Harness, template};
 fn blocked_queue_is_listed_even_behind_many_other_queues() {
     let mut harness = Harness::new();
     harness.add_worker("w1", 1);
+    // Each category has its own queue, so tasks 1 to 200 fill 20 queues.
     for number in 0..20 {
         let category = format!("step{number}");
         harness.submit_tasks(
@@ -21,6 +22,7 @@ fn blocked_queue_is_listed_even_behind_many_other_queues() {
             10,
         );
     }
+    // Tasks 201 to 203 are blocked, because the only worker has one core.
     let resources = Resources::cores(64);
     harness.submit_tasks(
         Template {

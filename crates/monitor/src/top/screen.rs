@@ -23,6 +23,8 @@ impl View {
         let rows = [Length(height_of(&header)), Length(3), Min(3), Length(1)];
         let [top, trend, body, footer] = Layout::vertical(rows).areas(frame.area());
         frame.render_widget(Paragraph::new(header), top);
+        // Divide the load history into one time step per column, and plot the mean number of
+        // running tasks in each step.
         let steps = Steps::of(&self.project, None, trend.width.into());
         let running = steps.map(|steps| steps.all_running(self.project.history.samples()));
         let running = running
@@ -68,6 +70,7 @@ impl View {
     fn draw_overview(&mut self, frame: &mut Frame<'_>, area: Rect) {
         let project = &self.project;
         let mut submits: Vec<&SubmitProgress> = project.overview.submits.iter().rev().collect();
+        // List submits with unfinished tasks first.
         submits.sort_by_key(|submit| submit.open == 0);
         let submits = submits.into_iter().take(usize::from(area.height / 4));
         let reasons = tables::wait_reasons(project)
@@ -316,6 +319,7 @@ fn header_lines(project: &LiveProject, width: usize) -> Vec<Line<'static>> {
             lost.join(", ")
         )))
     }));
+    // A single time step spans the whole load history.
     let length_s = Steps::of(project, None, 1).map_or(0.0, |steps| steps.step_ms as f64 / 1e3);
     lines.push(Line::raw(format!(
         "running tasks, over {}:",

@@ -225,7 +225,8 @@ impl View {
         tasks
     }
 
-    /// The links of the master that pass the filter, in the chosen order.
+    /// The master's links to workers and foremen (`is_below`) that pass the filter, in the chosen
+    /// order.
     pub fn links(&self) -> Vec<&LinkStatus> {
         let matches_filter =
             |link: &&LinkStatus| link.is_below && name_of(link).contains(&self.filter);
@@ -318,6 +319,7 @@ mod tests {
             !view.handle_quit_key(KeyCode::Esc),
             "Esc leaves the help page"
         );
+        // The first `/` starts editing. After Backspace the filter is `s/b`, as in `campus/b`.
         for key in ['/', 's', '/', 'b', 'q'] {
             assert!(
                 !view.handle_quit_key(KeyCode::Char(key)),

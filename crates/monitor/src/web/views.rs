@@ -45,8 +45,8 @@ pub(super) struct Page {
 }
 
 impl ServedProjects {
-    /// Serves a project, a catalog, or both. The `MasterLocation` is the template for connecting to
-    /// the catalog's projects. Needs a `LocalSet`.
+    /// Serves a project, a catalog, or both. To connect to a project from the catalog, the server
+    /// copies the `MasterLocation` and replaces its project name. Needs a `LocalSet`.
     pub fn new(
         home: Option<ProjectFollower>,
         catalog: Option<(CatalogFollower, MasterLocation)>,
@@ -68,7 +68,8 @@ impl ServedProjects {
         let catalog = self.catalog.as_ref().filter(|_| path == "/metrics");
         let follower = match self.project_at(path).await {
             Some((follower, "metrics")) => Some(follower),
-            // Without a project, continue only if the catalog's metrics are requested.
+            // The path does not name a project's metrics. Continue without a follower if there are
+            // catalog metrics to serve, and otherwise return `None`.
             Some(_) | None => catalog.map(|_| None)?,
         };
         if let Some((catalog, _)) = catalog {
@@ -135,7 +136,8 @@ impl ServedProjects {
         })
     }
 
-    /// Resolves a URL path to a project and a page name.
+    /// Resolves a URL path to a project and a page name. `/p/blast/sites` is the `sites` page of
+    /// the project `blast`, and `/sites` is the same page of the home project.
     async fn project_at<'a>(&self, path: &'a str) -> Option<(Rc<ProjectFollower>, &'a str)> {
         let Some(rest) = path.strip_prefix("/p/") else {
             return Some((self.home.clone()?, path.strip_prefix('/')?));

@@ -82,6 +82,7 @@ impl AfterArgs {
         master: &MasterAddressArgs,
         master_name: &str,
     ) -> Result<Vec<TaskDependency>, CommandError> {
+        // With these options, every new task has the same predecessors.
         let common = [
             (&self.after, DependencyKind::Succeeded),
             (&self.after_end, DependencyKind::Ended),
@@ -97,7 +98,8 @@ impl AfterArgs {
             let selected_ranges = TaskSelector::parse_at(text, master)?.ranges(master_name)?;
             let existing = existing_tasks(text, master_name, &numbering)?;
             let mut range_ends = selected_ranges.iter().map(|(_, last)| *last);
-            // Skip the open-ended range of `all`, which means the tasks that exist now.
+            // Reject a range that ends at an unknown task. The selector `all` ends at `u64::MAX`
+            // and is exempt, because it means the tasks that exist now.
             if let Some(task) =
                 range_ends.find(|last| last.0 != u64::MAX && !existing.contains(*last))
             {
@@ -141,6 +143,7 @@ async fn warn_of_failed_predecessors(
     let states = client.task_states(predecessors).await?.into_iter();
     let failed =
         states.filter(|found| matches!(found.state, KnownState::Failed | KnownState::Cancelled));
+    // Find the span from the first failed predecessor to the last.
     let Some((first, last)) = failed
         .map(|found| found.range)
         .reduce(|all, next| (all.0, next.1))

@@ -121,6 +121,8 @@ impl DaemonArgs {
             exit_with_parent(parent)?;
             muster_store::disable_syncs();
         } else {
+            // Register the directories that the user chose, so that workers can hide them from
+            // tasks.
             let is_custom_dir =
                 |dir: &&PathBuf| dir.is_dir() && dirs::default_keys().ok().as_ref() != Some(*dir);
             let hidden_dirs = self

@@ -85,6 +85,7 @@ impl EventSource {
             return Ok((name, LogLocation::Master(master)));
         }
         if master.master.is_some() || has_catalog {
+            // This is a version check: a master that stores submits can also send its event log.
             let serves_events = async |client: &Client| Ok(client.stores_submits());
             match master.with_client(serves_events) {
                 Ok(true) => return Ok((name, LogLocation::Master(master))),
@@ -171,6 +172,7 @@ async fn download(client: &Client) -> Result<Option<NamedTempFile>, CommandError
         let Some(lines) = client.events(position).await? else {
             return Ok(None);
         };
+        // If the master sends the log from its beginning again, discard the partial copy.
         if lines.is_restart {
             copy = NamedTempFile::new().map_err(to_file_error)?;
         }

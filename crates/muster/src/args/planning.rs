@@ -1,8 +1,9 @@
 //! The `--resume*` and `--dry-run` options of `run` and `submit`.
 //!
-//! A run is one invocation of `muster run` or `muster submit`. A resume consults this computer's
-//! records of earlier runs, and skips the tasks that need not run again. A predecessor is a task
-//! that another task waits for, for example because of `--after`.
+//! A run is one invocation of `muster run` or `muster submit`. A local run starts its own master,
+//! and has an empty `start.master`. A resume consults this computer's records of earlier runs, and
+//! skips the tasks that need not run again. A predecessor is a task that another task waits for,
+//! for example because of `--after`.
 
 use std::sync::Arc;
 
@@ -59,7 +60,8 @@ pub struct Replay {
 }
 
 impl PlanningArgs {
-    /// Returns the resume mode, which determines the tasks to skip.
+    /// Returns which tasks of earlier runs to skip. For example, `--resume-failed` skips the tasks
+    /// that succeeded.
     pub fn resumed(&self) -> Resumed {
         match (self.resume_failed, self.resume) {
             _ if self.replay.is_some() => Resumed::Succeeded,
@@ -110,9 +112,11 @@ impl PlanningArgs {
         }
     }
 
-    /// Finishes `plan` by removing the tasks that a resume skips. Then looks up the existing files
-    /// that the remaining tasks start with: the outputs of their predecessors, and the files saved
-    /// by earlier tasks that did not succeed.
+    /// Removes the tasks that a resume skips from `plan`, and returns them as `KeptTasks` because
+    /// their results are kept.
+    ///
+    /// Also looks up the existing files that the remaining tasks start with: the outputs of their
+    /// predecessors, and the files saved by earlier tasks that did not succeed.
     ///
     /// # Errors
     /// Fails if the master is unreachable, or another command is working on some of the tasks.
@@ -137,10 +141,11 @@ impl PlanningArgs {
         };
         print_warnings(kept_tasks.save_overwritten(self.dry_run)?);
         if !self.dry_run {
+            // Warn only once about changed files that the command line does not mention.
             kept_tasks.unnamed.mark_reported()?;
         }
-        // Name the changed file, because it can be any file in the directory, even a log that `tee`
-        // writes.
+        // Tell the user which file changed. The whole directory is an input here, so the cause can
+        // be surprising, for example a log that `tee` writes.
         if let Some(path) = kept_tasks
             .changed_input
             .as_ref()
@@ -172,9 +177,9 @@ impl PlanningArgs {
         let mut resume = Resume::read(plan, self.resumed())?;
         // An empty master name means a local run, which has no existing master to ask.
         if !plan.start.master.is_empty() {
-            // Contact the master even if all tasks are skipped, because the selectors `last` and
-            // `here` need the IDs of the skipped tasks. A `muster run` with nothing to do ignores a
-            // failure here, so that it succeeds while the project is down.
+            // Contact the master even if all tasks are skipped, because a later `--after last` or
+            // `--after here` needs the IDs of the skipped tasks. However, `muster run` (recognised
+            // by its job log) must succeed while the project is down if it has nothing to do.
             let is_master_optional = !resume.needs_master(plan) && !plan.start.job_log.is_empty();
             let query_master = async |client: &Client| {
                 if plan.ensemble.has_destinations() && !self.dry_run {
@@ -218,6 +223,7 @@ impl PlanningArgs {
         spec: &EnsembleSpec,
         master: &MasterAddressArgs,
     ) -> Result<ExitCode, CommandError> {
+        // Adopted tasks are still at the master, so a real run would not submit them again.
         if let Some(tasks) = plan.leave_out_adopted() {
             eprintln!(" {tasks} of an earlier command would be adopted");
         }

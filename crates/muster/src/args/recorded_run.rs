@@ -104,8 +104,10 @@ impl RecordedRunArgs {
     }
 }
 
-/// Returns whether a run was local, that is, started its own master. An old record, which has no
-/// fingerprints, must be read in full to find out.
+/// Returns whether a run was local, that is, started its own master.
+///
+/// In the current record format (`has_fingerprints`), an empty master name proves that the run was
+/// local. A record in the older format must be read in full to find out.
 fn is_local(run: &RunRecord) -> Result<bool, CommandError> {
     Ok(run.start.master.is_empty()
         && (run.start.has_fingerprints

@@ -1,8 +1,10 @@
 //! Parses task selectors such as `1-10` or `last`, and checks that the selected tasks exist.
 //!
 //! The master *issues* a number to each submitted task. A task is *lost* if the master no longer
-//! knows it. That happens when the master is restored from an older backup, or when the project is
-//! created again. A restored master *skips* the numbers that lost tasks may have had.
+//! knows it, because the master was restored from a backup or the project was created again. For
+//! example, if 120 tasks were submitted and the backup ends at task 100, then tasks 101 to 120 are
+//! lost. The restored master *skips* a block of numbers after 100, so that no new task is mistaken
+//! for a lost task.
 //!
 //! This computer keeps a record of its submits to each master. The parameter `name`, a project name
 //! or an address, selects the master whose records are read.
@@ -185,8 +187,8 @@ pub fn check_last(last: &LastSubmit, numbering: &Numbering) -> Result<(), BadSel
     last.is_in(numbering).then_some(()).ok_or_else(lost)
 }
 
-/// Returns the tasks that `text` selects at the master `name`, after checking that they exist.
-/// Ranges skip the numbers that were never issued.
+/// Returns the tasks that `text` selects at the master `name`, after checking that they exist. A
+/// range may be too long: `1-100` selects ten tasks if only ten were submitted.
 ///
 /// # Errors
 /// Fails if the selection is empty, an individually listed task does not exist, or a task is lost.

@@ -305,7 +305,8 @@ pub struct TaskArgs {
     shell: Option<Shell>,
 }
 
-/// The marker file by which workers recognise an `--in-place` directory cannot be written.
+/// The marker file for `--in-place` cannot be written. Workers look for this file to check that
+/// they see the same file system as the user.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "tasks cannot run in place here: workers recognise this file system by a marker file, which \
@@ -386,6 +387,8 @@ impl TaskArgs {
         }
     }
 
+    /// Returns the options whose values contain placeholders and so differ between tasks, such as
+    /// `--memory {gigabytes}G`.
     fn row_options(&self) -> Vec<(RowOption, String)> {
         let texts = [
             (RowOption::Cores, self.cores.text()),

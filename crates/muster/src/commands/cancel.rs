@@ -29,6 +29,8 @@ pub fn cancel(args: &CancelArgs) -> Result<ExitCode, CommandError> {
     let tasks = TaskFilter::parse(&text, &master)?;
     let (count, is_submitter) = master.with_client(async |client| {
         check_not_reissued(&text, &name, &client.numbering().await?)?;
+        // A site's reserve is a set of waiting tasks that it may start while disconnected. The
+        // master cannot tell whether such tasks still match `waiting` or `running`.
         if tasks.is_by_state()
             && let Some(reserve) =
                 unreached(&client.status().await?).find(|reserve| reserve.tasks > 0)
@@ -59,9 +61,8 @@ pub fn cancel(args: &CancelArgs) -> Result<ExitCode, CommandError> {
     print(&format!("{count}\n"))
 }
 
-/// Tasks cannot be selected by state, because the named site is disconnected and has a reserve. A
-/// reserve consists of waiting tasks that a site may start without the master, so the master does
-/// not know their current states.
+/// Tasks cannot be selected by state, because the named site is disconnected and may have started
+/// or finished them without the master's knowledge.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "nothing was cancelled, because the site {0} is not connected and may have finished some of these tasks. Try again when `muster status` shows it connected, or select tasks by number or with `all`, which discards such results"

@@ -1,7 +1,8 @@
 //! `muster down`: stops what `muster up` has started.
 //!
-//! It also keeps a standby master from taking over, and withdraws the sites' reserves (waiting
-//! tasks that a site may start while the master is away).
+//! Two mechanisms keep a project running when its master disappears, so this command disables both.
+//! A standby master on another host would take over. Each site would also start its *reserve*:
+//! waiting tasks that the master sent in advance, in case of an outage.
 
 use clap::Args;
 use muster_deploy::cluster::batch_system::PoolChoice;
@@ -37,7 +38,8 @@ pub struct DownArgs {
     name: Option<String>,
 }
 
-/// Removes the pools, then the foreman, then the master, because results flow in that order.
+/// Removes the pools (the batch jobs that run workers), then the foreman, then the master, because
+/// results flow in that order.
 pub fn down(args: &DownArgs) -> Result<ExitCode, CommandError> {
     let Some(name) = args
         .name
@@ -51,6 +53,7 @@ pub fn down(args: &DownArgs) -> Result<ExitCode, CommandError> {
     services::find_here(&services::master_name(&name))?;
     let site = Site::named(&name)?;
     let (foreman, master) = (Daemon::foreman(&site)?, Daemon::master(&name)?);
+    // `name` is either a site that joined another host's federation, or a project on this host.
     let kind = if account::is_joined_site_only(&name)? {
         SiteKind::Joined
     } else {

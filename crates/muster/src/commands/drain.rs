@@ -67,9 +67,12 @@ pub fn drain(args: &DrainArgs) -> Result<ExitCode, CommandError> {
 
 /// Removes drains, and prints the remaining drains.
 pub fn undrain(args: &UndrainArgs) -> Result<ExitCode, CommandError> {
+    // Drains are removed by name, so the begin and end times are placeholders.
     change(&args.place, DrainChange::Remove, &args.names, 0, 0)
 }
 
+/// Adds or removes the drains of `names`, and prints the resulting list. An `ends_ms` of `u64::MAX`
+/// means "until `muster undrain`".
 fn change(
     target: &PlaceArgs,
     change: DrainChange,

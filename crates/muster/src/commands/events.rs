@@ -106,8 +106,8 @@ fn print_file(args: &EventsArgs, path: &Path) -> Result<ExitCode, CommandError> 
             if !args.follow {
                 return Ok(ExitCode::Success);
             }
-            // Switch to a rotated log only now, after a final read of the old file, so that no
-            // events are missed.
+            // The rotation was detected one iteration earlier. The old file has since been read to
+            // its end, so switching to the new file misses no events.
             if is_rotated {
                 reader =
                     open_after(path, &last_line).map_err(|source| FileError::new(path, source))?;

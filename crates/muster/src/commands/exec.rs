@@ -99,6 +99,8 @@ pub fn exec(args: &ExecArgs) -> u8 {
 impl ExecArgs {
     fn run(&self) -> Result<u8, CommandError> {
         let scratch = command_scratch(Cleanup::Remove)?;
+        // Without `--sandbox`, the task runs in the current directory. A marker on disk lets a
+        // worker check that it sees the same file system.
         let marker = if self.sandbox {
             None
         } else {
@@ -180,6 +182,7 @@ impl ExecArgs {
             client.close().await;
             return code;
         }
+        // No project was named, so start a temporary master with no foremen and one task slot.
         let plan = HostCapacity::of_this_host().plan(tasks.ensemble.resources(), 0, Some(1))?;
         let federation = EmbeddedFederation::start(FederationPlan {
             has_event_log: false,
@@ -248,6 +251,7 @@ async fn run_task(
         (_, Some((task, _))) => return Err(ClientError::ResultTaken { task }.into()),
         (None, None) => OWN_FAILURE,
         (Some(outcome), None) if outcome.is_done() => {
+            // The program succeeded, but exit with 1 if delivering its results failed.
             u8::from(printer.exit_code() != ExitCode::Success)
         }
         (Some(outcome), None) if is_interrupted && outcome.is_cancelled() => INTERRUPTED,

@@ -102,8 +102,9 @@ impl JournalRole {
             master::MasterEvent::decode(first),
             catalog::CatalogRecord::decode(first),
         ) {
-            // Check the epoch, because the `Created` record of a replica that joined an existing
-            // catalog also decodes as `Opened` with epoch 0, which no master uses.
+            // The bytes of a replica's `Created` record can also decode as `Opened` with epoch 0,
+            // if the replica joined an existing catalog. A real master's epoch (its start counter)
+            // is at least 1.
             (Ok(master::MasterEvent::Opened(opened)), _) if opened.epoch.0 > 0 => {
                 JournalRole::Master
             }

@@ -79,7 +79,8 @@ pub fn logs(args: &LogsArgs) -> Result<ExitCode, CommandError> {
     runtime()?.block_on(async {
         let client = master.connect(RECONNECT_TIMEOUT).await?;
         let numbering = client.numbering().await?;
-        // Skip this check for a number that was never issued, because `OutputReader` reports that case.
+        // Fail if the master has lost the task. A number above `last_used` was never submitted,
+        // which `OutputReader` reports later.
         if task <= numbering.last_used {
             existing_tasks(&args.task, &name, &numbering)?;
         }
@@ -88,12 +89,14 @@ pub fn logs(args: &LogsArgs) -> Result<ExitCode, CommandError> {
             has_checkpoints = record.has_checkpoints;
             Ok(())
         };
+        // `stores_submits` serves as a version check here: it is false for older masters.
         if args.follow && client.stores_submits() && task <= numbering.last_used {
             TaskFilter::of(vec![(task, task)])
                 .for_each(&client, check_record)
                 .await?;
         }
-        // Subscribe early, because the submitter may collect the outcome before this command does.
+        // Subscribe to the outcome before reading, because the master drops an outcome once the
+        // submitter has collected it.
         let subscribes_early =
             args.follow && client.stores_submits() && task <= numbering.last_used;
         let mut reader = OutputReader {
@@ -187,7 +190,7 @@ struct OutputReader<'a> {
     attempt_no: Option<AttemptNo>,
     /// Number of bytes printed from the current attempt.
     printed_bytes: u64,
-    /// Whether the last read was short: the file was smaller than the part already printed.
+    /// Whether the last read found the file smaller than the part already printed.
     was_last_read_short: bool,
     /// Whether the task resumes from checkpoints. If so, each attempt begins with output that was
     /// already printed.
@@ -241,8 +244,9 @@ impl OutputReader<'_> {
             return Ok(Progress::Partial);
         }
         if chunk.at < self.printed_bytes {
-            // Either the file was truncated, or it was removed because the task has ended. Start
-            // over only if the next read is short too.
+            // The file has shrunk. Either the task truncated it, or the task has just ended and the
+            // file was removed. In the second case the next read reports the end, so start over
+            // only if the next read also finds a smaller file.
             if std::mem::replace(&mut self.was_last_read_short, true) && !self.uses_checkpoints {
                 self.printed_bytes = 0;
             }

@@ -140,6 +140,8 @@ fn run(args: &MasterArgs, project: &str) -> Result<(), CommandError> {
         },
         resources: counted_resources(&args.resource)?,
         site_grace: args.site_grace.grace(),
+        // A reserve is a set of waiting tasks that a site may start while the master is
+        // unreachable. An embedded master gives none, because its state is not durable.
         reserves: if args.no_reserves {
             daemon::ReservePolicy::SwitchedOff
         } else if args.daemon.is_embedded() {

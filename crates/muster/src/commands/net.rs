@@ -96,6 +96,7 @@ impl Steps {
         });
     }
 
+    /// Records the step `name` as passed if `is_ok` is true, and otherwise as failed.
     fn add(&mut self, name: &'static str, is_ok: bool, text: impl Into<String>) {
         let text = text.into();
         let verdict = if is_ok {

@@ -79,6 +79,7 @@ pub fn node_worker(args: &NodeWorkerArgs) -> Result<ExitCode, CommandError> {
 fn start_worker(args: &NodeWorkerArgs, plan: NodePlan, name: &str) -> std::io::Result<Child> {
     let mut worker = Command::new(env::current_exe()?);
     worker.args(["worker", &plan.parent, "--site", &plan.site, "--name", name]);
+    // `--requested=0,0,0` marks the worker as part of a batch job, without stating the job's size.
     worker.args(["--share", "none", "--parent-timeout", PARENT_TIMEOUT]);
     worker
         .arg("--requested=0,0,0")

@@ -78,6 +78,7 @@ pub fn run(command: &PoolCommand) -> Result<ExitCode, CommandError> {
         PoolCommand::Pause(args) => args.change(|definition| definition.desired = Desired::Paused),
         PoolCommand::Resume(args) => args.change(|definition| {
             definition.desired = Desired::Running;
+            // The counter lets the foreman notice the request even if the pool was not paused.
             definition.resumed += 1;
         }),
         PoolCommand::Remove(args) => remove(args),

@@ -116,6 +116,10 @@ pub fn retry<Run: Args + Into<SubmitArgs>>(
 }
 
 /// Retries the tasks that `selector` selects at `master`.
+///
+/// First downloads any results that only failed to be saved, and selects the remaining tasks. Then
+/// finds the commands that submitted those tasks, resubmits the tasks, and prints their new
+/// numbers.
 fn retry_tasks<Run: Args + Into<SubmitArgs>>(
     args: &RetryArgs,
     master: &MasterAddressArgs,
@@ -126,10 +130,12 @@ fn retry_tasks<Run: Args + Into<SubmitArgs>>(
     let filter = TaskFilter::parse(selector, master)?;
     let runtime = runtime()?;
     let client = runtime.block_on(master.connect(RECONNECT_TIMEOUT))?;
+    // `supports_task_keys` serves as a version check here.
     if args.changes() != OptionChanges::default() && !client.supports_task_keys() {
         return Err(OptionChangesUnsupported.into());
     }
     let numbering = runtime.block_on(client.numbering())?;
+    // Start with the records that earlier releases wrote. Current records are added below.
     let (mut submits, mut already_retried) = legacy::submits(&master_name, &numbering);
     let (undownloaded, download_exit) =
         runtime.block_on(download_pending_results(&client, &filter))?;
@@ -206,6 +212,7 @@ async fn download_pending_results(
     client: &Client,
     filter: &TaskFilter,
 ) -> Result<(TaskSet, ExitCode), CommandError> {
+    // Drop a `failed` filter, because the master counts these tasks as done.
     let scope = match filter.state() {
         Some(TaskState::Failed) => filter.unfiltered().ranges(client).await?,
         Some(_) | None => filter.ranges(client).await?,

@@ -131,7 +131,8 @@ pub struct RunArgs {
     keep: bool,
 }
 
-/// Plans the tasks, drops the tasks that a resume skips, and runs the rest.
+/// Plans the tasks and runs them. A resume skips the *kept* tasks, whose earlier results still
+/// count.
 pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
     // With `--in-place`, workers recognise this directory by a marker file. Tasks at a running
     // master outlive this command and may be retried, so their marker must outlive the command too.
@@ -145,6 +146,7 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
     args.check_nodes(&spec.command)?;
     let job_log = JobLogPath::new(args.joblog.as_deref(), &spec.command)?;
     let mut plan = args.plan(&spec, &job_log)?;
+    // Warn, before or after the run, if data is piped to standard input and nothing reads it.
     let mut pipe = UnreadPipe::default();
     pipe.check();
     if planning.is_plain_dry_run() {
@@ -168,7 +170,8 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
         return planning.print_tasks(plan, &spec, &master);
     }
     if plan.ensemble.task_count() == 0 {
-        // The resume skips every task. Record the skipped tasks, so that `here` can select them.
+        // The resume skips every task. Record the skipped tasks anyway, so that a later `--after
+        // here` (the latest tasks from this directory) finds them.
         if let Some(mut selection) = plan.kept_selection() {
             master.with_client(async |client| {
                 client.numbering().await?;
@@ -226,6 +229,7 @@ async fn execute(
     let places = args.result_places(plan.ensemble_mut(), &backend, &scratch);
     let policy = RunPolicy {
         master_use,
+        // Submit tasks gradually, as results arrive.
         is_windowed: true,
         ..RunPolicy::default()
     };
@@ -253,6 +257,7 @@ async fn execute(
         summary::print_summary(args, *completion, &printer, kept_tasks);
         report_kept(kept_tasks, completion.exit_code(&printer))
     });
+    // Report `--in-place` tasks of which two attempts wrote to the directory at the same time.
     if let Some(code @ (ExitCode::Success | ExitCode::Failed)) = exit
         && args.tasks.in_place
     {
@@ -310,6 +315,7 @@ impl RunArgs {
         if self.allocation().is_some() {
             self.adapt_to_nodes(&mut spec.settings);
         }
+        // These directories may contain placeholders, which are filled in for each task.
         spec.filled_texts =
             Vec::from_iter([&self.output_dir].into_iter().chain(&self.results).cloned());
         self.planning.override_options(&mut spec);

@@ -1,4 +1,5 @@
-//! `muster catalog snapshot` and `restore`: back up settings, weights, revocations and invitations.
+//! `muster catalog snapshot` and `restore`: back up the catalog's settings, the fair-share weights
+//! of projects, certificate revocations, and invitations to join (`KeyKind::Token`).
 //!
 //! Projects and foremen are not included, because they register again by themselves. If a catalog
 //! loses all its disks, the operator creates a new catalog and restores the last snapshot.

@@ -27,14 +27,15 @@ pub fn clean(places: &[DiskPlace]) -> Vec<FileError> {
     for _ in 0..POLLS_MAX {
         let all_picked_up = requests.iter().all(|request| !request.exists());
         if !requests.is_empty() {
-            // Wait once more after the last request is picked up, so that its daemon can delete the
-            // files.
+            // A daemon picks up a request by removing the request file. Sleep even after the last
+            // file is gone, to give that daemon time to delete its cached files.
             thread::sleep(POLL_INTERVAL);
         }
         if all_picked_up {
             break;
         }
     }
+    // A request file that still exists was never picked up.
     for request in requests
         .iter()
         .filter(|request| fs::remove_file(request).is_ok())

@@ -70,8 +70,9 @@ pub fn find() -> Result<Vec<DiskPlace>, CommandError> {
     let custom_dirs = Vec::from_iter(
         entries(&state_dir.join("state-dirs")).filter_map(|link| link.canonicalize().ok()),
     );
-    // A registered directory may be this user's subdirectory of a scratch directory. Its parent is
-    // then searched like any other scratch directory.
+    // `state-dirs` has a symbolic link to each custom directory that a daemon has used. If a link
+    // points to this user's directory inside, say, `/scratch`, then `/scratch` was used as a
+    // scratch directory and must be searched too.
     let is_scratch = |dir: &&PathBuf| {
         dir.parent()
             .is_some_and(|base| dirs::user_subdirectory(base) == **dir)
@@ -104,6 +105,7 @@ pub fn find() -> Result<Vec<DiskPlace>, CommandError> {
     Ok(places.0.into_values().collect())
 }
 
+/// The directories found so far, by canonical path.
 #[derive(Default)]
 struct Places(BTreeMap<PathBuf, DiskPlace>);
 
@@ -115,6 +117,8 @@ impl Places {
             entries(&root.join(kind)).for_each(|dir| self.add_daemon(&dir));
         }
         for store in entries(&root.join(STORES_DIR)) {
+            // Each file store links to the daemon that owns it. The first purpose added wins, so
+            // the store counts as unclaimed only if that daemon is gone.
             self.add_daemon(&store.join(OWNER_LINK));
             self.add(DiskPurpose::UnclaimedFiles, &store);
         }

@@ -55,6 +55,7 @@ impl PlaceArgs {
         windows: Vec<DrainWindow>,
     ) -> Result<Option<ChangedDrains>, CommandError> {
         if let Some(dir) = self.foreman_dir()? {
+            // The ID is a placeholder, because a site-wide drain belongs to no master.
             let master = MasterId(0);
             return self
                 .change_at_foreman(
@@ -178,7 +179,8 @@ async fn wait_until_applied(client: &Client, windows: &[DrainWindow]) {
         let Ok(status) = client.status().await else {
             return;
         };
-        // A note without an origin comes from the foreman itself.
+        // The status reports each active drain as a note. A note without an origin comes from this
+        // foreman, and not from a foreman below it.
         let foreman_notes = status
             .notes
             .iter()

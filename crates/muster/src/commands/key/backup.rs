@@ -51,8 +51,8 @@ pub fn backup(args: &BackupArgs) -> Result<ExitCode, CommandError> {
         ))
         .into());
     }
-    // The user's site records describe the federation in the user's usual key directory. Leave them
-    // out if `--keys` names another directory.
+    // A `Deployment` lists the sites that this user has set up. They belong to the federation in
+    // the user's usual key directory, so leave them out if `--keys` names another directory.
     let deployment = if dirs::keys().is_ok_and(|account_keys| account_keys == dir) {
         Deployment::current()?
     } else {

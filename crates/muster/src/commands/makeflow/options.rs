@@ -192,6 +192,7 @@ impl MakeflowArgs {
             wrapper_inputs: self.wrapper_input.clone(),
             wrapper_outputs: self.wrapper_output.clone(),
             in_place: self.in_place,
+            // True if this program was invoked through a symbolic link named `makeflow`.
             has_original_name: std::env::args_os()
                 .next()
                 .is_some_and(|path| Path::new(&path).ends_with("makeflow")),
@@ -222,7 +223,8 @@ impl MakeflowArgs {
         }
     }
 
-    /// Returns the commands that wrap each rule's command, innermost first.
+    /// Returns the commands that wrap each rule's command, innermost first. `[]` is the placeholder
+    /// for the wrapped command.
     fn wrappers(&self) -> Vec<String> {
         let docker = self.docker.as_ref().map(|image| {
             format!(

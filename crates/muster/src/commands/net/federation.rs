@@ -38,7 +38,8 @@ struct Registrations {
     foremen: BTreeMap<String, Vec<String>>,
 }
 
-/// Probes the federation. Adds a line (a step) to the report for each daemon and for each problem.
+/// Probes the federation, and adds a line (a step) to the report for each daemon and each problem.
+/// The boolean in `steps.add` says whether the check passed.
 pub async fn check(args: &MasterAddressArgs, steps: &mut Steps) -> Result<(), CommandError> {
     let credentials = Arc::new(user_credentials(args.keys.clone())?);
     let replicas = args.catalog.replicas_or_joined(args.keys.as_deref());
@@ -323,7 +324,8 @@ fn check_sites(
     }
 }
 
-/// Reports the pools that start no workers, and the sites that have neither a worker nor a pool.
+/// Reports the pools that start no workers, and the sites that have neither a pool nor a connected
+/// worker (`below == 0`).
 fn check_pools(status: &StatusReply, steps: &mut Steps) {
     for (site, idle) in &status.idle_pools {
         let text = format!(

@@ -64,12 +64,14 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
         && foreman.installed.is_some()
         && !has_custom_options(&foreman, SiteKind::OfProject)
     {
-        // Restrict the site to its own project. Otherwise, a foreman started by `muster up` would
-        // spend the pool's batch allocation on any project.
+        // A foreman that `muster up` installed with default options serves every project. The
+        // pool's batch options may name an account to charge, so restrict the site to its own
+        // project.
         project_rule::restrict(&site, &site.name)?;
         eprint!("{}", describe_steps(project_rule::describe(&site)?));
     }
     dir.define(&definition)?;
+    // Record that `check_with_batch_system` has passed.
     dir.mark_trial_passed();
     note_missing_foreman(&site);
     warn_if_loopback(&site, &definition)?;

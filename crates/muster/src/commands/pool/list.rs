@@ -192,6 +192,7 @@ fn pool_note(pool: &Pool) -> String {
         ("cannot list the jobs: ", &pool.list_error),
         ("", pool.connect_error().unwrap_or_default()),
         ("", &pool.last_failure),
+        // Why the pool cannot serve some of the waiting tasks.
         ("", &pool.misfit),
         ("", &ceiling),
         ("warning: ", &pool.unused_nodes),
@@ -206,7 +207,8 @@ fn pool_note(pool: &Pool) -> String {
 
 fn summary(site: &str, definition: &Definition, pool: &Pool) -> Value {
     let jobs = || pool.jobs.values();
-    // A pool on hold submits no jobs. A final hold does not expire, so it is shown as a pause.
+    // After a failure, a pool is put on hold and submits no jobs for a while. A final hold lasts
+    // until `muster pool resume`, so it is shown as a pause.
     let is_held = pool.hold.is_blocking(wall_ms());
     let state = match definition.desired {
         Desired::Removed | Desired::RemovedWithoutJobs => "leaving",

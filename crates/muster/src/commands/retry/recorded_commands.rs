@@ -55,8 +55,9 @@ impl<'a> RecordedCommands<'a> {
                 environment: spec.settings.environment.clone(),
                 predecessors: Vec::new(),
             }),
-            // Releases before wire version 9 did not record the context. Recompute it, but use it
-            // only if it cannot have changed since the submit.
+            // Releases before wire version 9 did not record the context. Recompute it from the
+            // arguments, unless that could give a different answer now: `--env NAME` would copy
+            // today's value, and `--after last` may select newer tasks.
             (None, Reading::Tasks { .. }) => {
                 Some(args.context(spec, self.address, self.master_name)?).filter(|context| {
                     !spec.options.reads_environment() && !has_newer_predecessor(context, task)
@@ -80,6 +81,7 @@ impl RetryCommand for RecordedCommands<'_> {
             (true, Reading::Tasks { .. }) => return Ok(None),
         };
         let (_marker, in_place) = args.tasks.mark_directory(MarkerLifetime::Queue)?.unzip();
+        // `submit.map` is set if the tasks came from a library's `map` call, not a command line.
         let mut spec = match &submit.map {
             Some(map) if !map.is_repeatable => return Ok(None),
             Some(map) => map.to_ensemble(TaskHosts::Others, in_place),
@@ -103,7 +105,8 @@ impl RetryCommand for RecordedCommands<'_> {
             .set_dependencies(predecessors.chain(args.after.outputs()).collect())?;
         plan.start.words = [vec!["submit".to_owned()], submit.arguments.clone()].concat();
         plan.start.context = Some(context);
-        // `filled_texts[0]` is the output directory. For `muster run`, `.` is only the default.
+        // `muster run` always has an output directory (`filled_texts[0]`), because it defaults to
+        // `.`. That default does not count as a directory that the user chose.
         plan.has_output_dir &= !submit.is_run || spec.filled_texts[0] != ".";
         Ok(Some(plan))
     }

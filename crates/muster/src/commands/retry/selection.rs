@@ -1,8 +1,8 @@
-//! Selects the tasks to retry. The selection uses the master's journal, because the event log may
-//! have dropped old tasks.
+//! Selects the tasks to retry.
 //!
-//! It starts with the tasks that the user names, drops the unfinished and obsolete tasks, and adds
-//! the tasks that failed because they depend on a selected task.
+//! The selection starts with the tasks that the user names. It drops the tasks that are unfinished
+//! or superseded by a later run, and adds the tasks that failed because they depend on a selected
+//! task.
 //!
 //! Two kinds of records appear here. A `TaskRecord` is the master's description of one task.
 //! `RecordedTasks` holds this computer's records of its `run` and `submit` commands.
@@ -100,8 +100,10 @@ impl RetrySelection {
         Ok(selection)
     }
 
-    /// Fetches the records of the selected tasks in `scope`. Reports tasks that the journal lists,
-    /// but whose records are gone.
+    /// Fetches the records of the selected tasks in `scope`.
+    ///
+    /// The master's event log may have dropped the records of old tasks, but its journal still has
+    /// their states. This function compares the two, and reports the tasks that have no record.
     async fn fetch_records(
         &mut self,
         client: &Client,
@@ -135,8 +137,8 @@ impl RetrySelection {
         }
         let mut skipped_foreign = Vec::new();
         let add = |record: &TaskRecord| {
-            // When filtering by category, treat a partial record as missing, because its category
-            // is unknown.
+            // A partial record lacks details such as the category, so it counts as missing when the
+            // user filters by category.
             if !record.is_partial || filter.category().is_none() {
                 tasks_without_record.remove(record.task);
             }
@@ -190,9 +192,9 @@ fn print_task_note(tasks: impl IntoIterator<Item = TaskId>, message: &str) {
     }
 }
 
-/// Removes the unsuccessful tasks that a later `muster run` or `muster submit` has made obsolete.
-/// The later command either succeeded with the same command line or output, or resubmitted the
-/// tasks because of a `--resume` option.
+/// Removes the unsuccessful tasks that a later `muster run` or `muster submit` has superseded. The
+/// later command either succeeded with the same command line or output, or resubmitted the tasks
+/// because of a `--resume` option.
 async fn remove_superseded(
     client: &Client,
     tasks: &mut Records,
@@ -211,7 +213,8 @@ async fn remove_superseded(
         resumed.ranges().flat_map(tasks_of),
         "not retried, because a later run has already submitted the same work",
     );
-    // Also skip the dependents of skipped tasks, because they would fail again.
+    // A `maybe_replaced` task is skipped only because a retry could overwrite a later run's files.
+    // Skip its direct and indirect dependents too, because they would fail again.
     let mut dependents = TaskSet::default();
     tasks.retain(|task, record| {
         let is_dependent = prevented_by(record).is_some_and(|predecessor| {
@@ -282,8 +285,8 @@ fn report_skipped(
     Ok(())
 }
 
-/// Replaces a task with its latest retry if that retry also failed, because dependent tasks wait
-/// for the latest retry.
+/// Replaces a task with its latest retry if that retry also failed. For example, if task 3 was
+/// retried as task 11, which failed, then 11 is selected, because 3's dependents now wait for 11.
 async fn follow_retries(client: &Client, tasks: &mut Records) -> Result<(), CommandError> {
     let retry_of = |(task, record): (&TaskId, &TaskRecord)| Some((record.retried_as?, *task));
     // Maps each retry that has not been examined yet to the originally selected task.

@@ -51,6 +51,7 @@ pub(super) fn finish<Run: Args + Into<SubmitArgs>>(
         return Ok(ExitCode::Success);
     }
     run.check_repeatable()?;
+    // `locate` resolves a path against the run's directory, so `""` gives that directory itself.
     let (directory, arguments) = (run.start.locate(""), &run.start.arguments());
     env::set_current_dir(&directory).map_err(|source| FileError::new(&directory, source))?;
     if run.start.words[0] != "submit" {
@@ -105,7 +106,7 @@ async fn latest_tasks(
     run: &UnfinishedRun,
 ) -> Result<Option<TaskSet>, CommandError> {
     let index = SubmittedTasks::read(client.numbering().await?.master)?;
-    // The keys are pairs of a run number and a row number.
+    // `rows` maps `(run number, row number)` to a pair that begins with the row's newest task.
     let rows = index.last_tasks(client, &BTreeSet::from([run.number]));
     let unfinished = rows
         .iter()
@@ -133,6 +134,9 @@ async fn find_unsuccessful(
     Ok(Some(unsuccessful))
 }
 
+/// Prepares to repeat the recorded command. If it had `--after 3` and task 3 has since been retried
+/// as task 11, the new tasks wait for 11. Predecessors whose results a later run has produced are
+/// listed in `replaced`, and are not waited for.
 fn prepare_replay(
     args: &RetryArgs,
     run: UnfinishedRun,

@@ -36,6 +36,7 @@ use crate::output::print_warnings;
 pub struct NodeWorkers {
     nodes: usize,
     launchers: RefCell<Vec<Child>>,
+    /// The shared directory from which the nodes read their instructions.
     dir: PlanDir,
     /// The combined output of the launchers and workers.
     log: PathBuf,
@@ -119,6 +120,7 @@ impl NodeWorkers {
         let clock = Clock::start();
         let started = clock.now();
         loop {
+            // `below` is the number of workers connected to a site's foreman.
             let connected: u64 = client
                 .status()
                 .await?

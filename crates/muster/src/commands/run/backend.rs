@@ -44,6 +44,8 @@ impl RunArgs {
             return Ok(Backend::RunningMaster(client));
         }
         if let Some(allocation) = self.allocation() {
+            // The nodes' sizes are not known yet, so assume that any number of tasks may run at
+            // once.
             run_plan.start.own_slots = u32::MAX;
             super::own_federation::share_limits(run_plan.ensemble_mut())?;
             return self
@@ -53,8 +55,9 @@ impl RunArgs {
         let plan = self.plan_federation(run_plan.ensemble_mut())?;
         let slots = (plan.workers * plan.cores_per_worker).saturating_mul(1_000)
             / run_plan.ensemble.resources().cores_milli.max(1);
-        // Record how many tasks may be in progress at once. Double the count for several workers,
-        // because prefetched tasks then do not start exactly in order.
+        // Store in the run's record how many tasks may be in progress at once. With several
+        // workers, store twice the number of slots: each worker prefetches tasks, so a later task
+        // can start before an earlier task that is queued at another worker.
         run_plan.start.own_slots = slots.max(1).saturating_mul(plan.workers.min(2));
         let plan = FederationPlan {
             is_pinned: self.pin,

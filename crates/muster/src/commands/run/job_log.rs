@@ -245,7 +245,8 @@ fn find_logged_outcomes(log: impl BufRead, ensemble: &Ensemble) -> io::Result<BT
         [ensemble.given_command_of(at), ensemble.command_of(at)]
             .map(|command| quote_command(&command))
     };
-    // Logged tasks whose position in the ensemble has changed, by command and logged number.
+    // Log lines whose task number no longer matches their command. The layout is `command -> logged
+    // task number -> (line number, has succeeded)`.
     let mut renumbered: HashMap<String, BTreeMap<u64, (usize, bool)>> = HashMap::new();
     let mut lines = log.split(b'\n').zip(1..).peekable();
     while let Some((line, at)) = lines.next() {
@@ -266,6 +267,7 @@ fn find_logged_outcomes(log: impl BufRead, ensemble: &Ensemble) -> io::Result<BT
                 .insert(number, outcome),
         };
     }
+    // Second pass: match the renumbered lines to tasks with the same command, latest line first.
     let sorted = |(command, outcomes): (String, BTreeMap<u64, _>)| {
         let mut outcomes = Vec::from_iter(outcomes.into_values());
         outcomes.sort_unstable();
@@ -279,8 +281,8 @@ fn find_logged_outcomes(log: impl BufRead, ensemble: &Ensemble) -> io::Result<BT
             break;
         }
         let known = outcomes.get(&at).copied();
-        // Use a renumbered line if this task has no outcome yet, or if the line comes later in the
-        // log (`.0`) and has a different result (`.1`).
+        // Outcomes are `(line number, has succeeded)`. Use a renumbered line if this task has no
+        // outcome yet, or if the line comes later in the log and has the opposite result.
         let changes_outcome = |outcome: &mut (usize, bool)| {
             known.is_none_or(|earlier| outcome.0 > earlier.0 && outcome.1 != earlier.1)
         };
@@ -326,6 +328,8 @@ mod tests {
             "{HEADER}1\tw\t0\t0\t0\t0\t0\t0\ta 1\n2\tw\t0\t0\t0\t0\t3\t0\ta 2\n3\tw\t0\t0\t0\t0\t0\t9\ta 3\n\
              2\tw\t0\t0\t0\t0\t0\t0\ta 2\n4\tw\t0\t0\t0\t0\t0\t0\ta 1\n5\t:\t0\t0.000\t0\t0\t-1\t15\ta 1\ncut"
         );
+        // In this log, `a 1` succeeds twice and is cancelled once, `a 2` fails and then succeeds,
+        // and `a 3` is killed by signal 9. The results below are `(position, has succeeded)`.
         let outcomes = |line: &str| {
             let command = line.split(' ').map(str::to_owned).collect();
             let ensemble = Ensemble::new(&EnsembleSpec {
@@ -348,6 +352,8 @@ mod tests {
     #[test]
     fn latest_line_wins_after_renumbering() {
         let log = format!("{HEADER}1\tw\t0\t0\t0\t0\t0\t0\ta x\n2\tw\t0\t0\t0\t0\t1\t0\ta x\n");
+        // `a x` succeeded as task 1, and later failed as task 2. It counts as failed wherever it is
+        // now.
         for (line, position) in [("a ::: x", 0), ("a ::: w x", 1), ("a ::: v w x", 2)] {
             let spec = EnsembleSpec {
                 command: line.split(' ').map(str::to_owned).collect(),

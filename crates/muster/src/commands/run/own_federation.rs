@@ -33,8 +33,9 @@ impl RunArgs {
             ensemble.limit_running(self.tasks.jobs.unwrap_or(plan.workers));
         }
         if ensemble.has_row_requests() {
-            // Tasks differ in size, so enforce `--jobs` explicitly. Otherwise, several small tasks
-            // would run on the cores meant for one large task.
+            // The tasks differ in size, for example because of `--cores {n}`, so enforce `--jobs`
+            // explicitly. Otherwise, several small tasks would run on the cores meant for one large
+            // task.
             jobs.into_iter()
                 .for_each(|limit| ensemble.limit_running(limit));
             share_limits(ensemble)?;
@@ -71,9 +72,8 @@ impl RunArgs {
 /// Makes limits such as `--jobs` apply across tasks that request different resources.
 pub(super) fn share_limits(ensemble: &mut Ensemble) -> Result<(), SystemError> {
     if ensemble.has_row_requests() && ensemble.has_shared_limits() {
-        // Tasks with different resource requests reach the master as separate templates. The master
-        // applies one limit to several templates only if they belong to the same submit, so give
-        // them a common submit ID.
+        // The master groups tasks by their settings, so `--jobs 4` would allow four 1-core tasks
+        // and also four 2-core tasks. A common submit ID makes all groups share one limit.
         ensemble.join_submit(random_key().map_err(SystemError)?);
     }
     Ok(())

@@ -53,7 +53,8 @@ pub(super) fn print_continuation(
     number: Option<u64>,
     start: &RunStart,
 ) -> Result<(), CommandError> {
-    // An earlier run of the same command may have left results that `--resume` would accept.
+    // An earlier run of the same command may have left results for tasks that this run has not
+    // finished. `--resume` would skip those tasks, so suggest `muster retry --run` in that case.
     let older_results = match (number, args.planning.resumed()) {
         (Some(number), Resumed::Nothing) => count_older_results(number, &start.directory)?,
         _ => 0,

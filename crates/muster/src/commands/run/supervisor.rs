@@ -1,5 +1,7 @@
 //! Supervises a `muster run`: shows progress, and stops the run on Ctrl-C or after too many
 //! failures.
+//!
+//! The master is *shared* if it belongs to a running project, and was not started for this run.
 
 use std::time::Duration;
 
@@ -125,7 +127,8 @@ impl<'a> Supervisor<'a> {
         completion
     }
 
-    /// Receives outcomes until every task has one, or too many have failed.
+    /// Receives outcomes until every task has one, or too many have failed. Fails if another client
+    /// has collected one of the results (`run.taken`).
     async fn collect_outcomes(&mut self, plan: RunPlan) -> Result<Completion, CommandError> {
         let earlier_failures = match self.halt {
             Some(_) => plan.count_earlier_failures(self.client).await?,
@@ -140,8 +143,9 @@ impl<'a> Supervisor<'a> {
         let mut pool_notes = std::pin::pin!(watch_problems(self.client, &|| true, print_note));
         let is_shared = self.master_use == MasterUse::Shared;
         while !self.run.is_complete() {
-            // Tasks are submitted only a limited distance ahead of the master's slots. While that
-            // limit holds tasks back, check whether there are more slots now.
+            // The run submits tasks gradually, and the number of worker slots limits how many may
+            // be unfinished at once. While tasks are held back, check whether more slots have
+            // appeared.
             let needs_slots = is_shared && self.run.is_held_back();
             tokio::select! {
                 arrival = self.run.next() => self.run.handle(arrival?, &mut self.output).await?,
@@ -326,6 +330,5 @@ pub const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
 const HINT_DELAY: Span = Span::secs(5);
 /// Delay before printing that the command is waiting for running tasks.
 const EXIT_HINT_DELAY: Duration = Duration::from_secs(1);
-/// How often to poll a shared master's slot count, which determines how many tasks are submitted
-/// ahead.
+/// How often to poll a shared master's slot count while tasks are held back.
 const SLOTS_INTERVAL: Duration = Duration::from_secs(10);

@@ -80,6 +80,7 @@ enum FormatArg {
 }
 
 impl AlignmentArgs {
+    /// Converts the command-line options to the settings of the built-in kernel.
     fn kernel(&self) -> KernelOptions {
         KernelOptions {
             kind: match self.alignment {
@@ -156,6 +157,7 @@ pub fn kernel(args: &AlignKernelArgs) -> Result<ExitCode, CommandError> {
 
 /// Aligns all pairs.
 pub fn align(args: &AlignArgs) -> Result<ExitCode, CommandError> {
+    // With four arguments, the first names the kernel program.
     let (program, files) = match args.files.split_first() {
         Some((program, files)) if files.len() == 3 => (Some(program), files),
         Some(_) | None => (None, &args.files[..]),
@@ -175,6 +177,8 @@ pub fn align(args: &AlignArgs) -> Result<ExitCode, CommandError> {
     let program = program
         .map(|program| find_program(&program.to_string_lossy()))
         .transpose()?;
+    // An external kernel receives `--extra` unchanged. For the built-in kernel, `--extra` is parsed
+    // and replaces the alignment options.
     let extra = args.extra.as_deref().unwrap_or_default();
     let kernel_args = shlex::split(extra).unwrap_or_default();
     let options = if args.extra.is_some() && program.is_none() {
