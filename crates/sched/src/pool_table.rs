@@ -161,6 +161,7 @@ mod tests {
             search_paths: 0,
             reserve: None,
         };
+        // A worker's name contains its pool, here `big-gpu`. The worker `desk` is in no pool.
         let peers = [
             (Role::Worker, "muster-big-gpu-0a12ff-1"),
             (Role::Worker, "muster-big-gpu-0a12ff-2"),
@@ -187,8 +188,10 @@ mod tests {
                 )
                 .collect()
         };
+        // The columns are site/pool, workers, hosts and slots.
         assert_eq!(sizes(&table), ["a/ 1 1 4", "a/big-gpu 2 1 8"]);
 
+        // The foreman of site `a` reports two `big-gpu` workers under another site's name.
         let mut pools = table.summaries().split_off(1);
         pools[0].site = "another".to_owned();
         table.set_reported(
@@ -201,6 +204,7 @@ mod tests {
         );
         table.disconnect(LinkId(1));
         table.disconnect(LinkId(3));
+        // The foreman's two workers count for site `a`, as does the one that is still connected.
         assert_eq!(sizes(&table), ["a/big-gpu 3 2 12"]);
     }
 }

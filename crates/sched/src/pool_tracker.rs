@@ -23,12 +23,15 @@ pub struct PoolTracker {
     /// because their pools poll only rarely.
     idle_foremen: std::collections::BTreeSet<LinkId>,
     capacities: PoolCapacities,
+    /// The resources that recently started workers offer, to be passed on to their pools.
     samples: WorkerSamples,
     /// The size that the pools behind each link may reach.
     limits: BTreeMap<LinkId, Vec<PoolLimit>>,
-    /// The links whose peers may retire workers.
+    /// The links to this process's own pools, which act for the site's operator. Only these pools
+    /// may retire workers.
     operator_links: BTreeSet<LinkId>,
-    /// The pools' notes, except for notes about tasks that another pool could run.
+    /// Why the pools start no workers. A note about tasks that one pool cannot run is left out if
+    /// another pool could run them.
     notes: Vec<PoolNote>,
     /// The pending jobs of this process's own pools.
     pending_jobs: BTreeMap<LinkId, Vec<PendingJobs>>,
@@ -101,8 +104,8 @@ impl PoolTracker {
             tasks = sched.sort_demand(tasks);
         }
         let mut drained = sched.drained_names();
-        // Pools start no jobs on drained hosts. Add the hosts that every waiting task excludes to
-        // that list.
+        // Pools start no jobs on drained hosts (hosts taken out of service). A host on which none
+        // of the waiting tasks may run is just as useless, so list it as drained too.
         let excluded = tasks.first().into_iter().flat_map(|first| &first.excluded);
         let excluded_by_all =
             excluded.filter(|name| tasks.iter().all(|entry| entry.excluded.contains(name)));

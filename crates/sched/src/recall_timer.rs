@@ -103,8 +103,9 @@ impl RecallTimer {
         loss: Loss,
         sched: &Scheduler,
     ) -> bool {
-        // A child that is shutting down also returns tasks that had started. Such a child first
-        // withdraws its resources, so the `is_open` check below is false for it.
+        // A child that is shutting down also returns tasks that had started, and those must not
+        // count. Such a child first stops accepting tasks, so the `is_open` check below is false
+        // for it.
         let returned = Placement { key, child };
         let was_recalled = [
             &mut self.last_recall,
@@ -113,7 +114,8 @@ impl RecallTimer {
         ]
         .map(|recalled| recalled.remove(&returned))
         .contains(&true);
-        // A task with a speculative copy continues as that copy, instead of returning to its queue.
+        // If a second (speculative) copy of the task is on another child, the task continues there
+        // instead of returning to its queue.
         was_recalled
             && sched.speculative_child_of(key).is_none()
             && matches!(loss, Loss::Evicted | Loss::Returned)

@@ -27,8 +27,8 @@
 //! - A child prefetches at most `limits::PREFETCH_MAX` of work, and at most an even share of the
 //!   queue.
 //! - A site gets extra tasks to cover its overhead, such as staging.
-//! - While a class waits for a slot, later classes do not prefetch on the children that could run
-//!   the waiting class.
+//! - If class A waits for a slot, the classes after A are not prefetched on any child that could
+//!   run A.
 //!
 //! A child on which every task fails gets work at growing intervals; see `quarantine`. A child on
 //! which one class of tasks fails gets no more tasks of that class; see `host_faults`. A task is
@@ -130,8 +130,11 @@ pub struct Scheduler {
     categories: Categories,
     file_groups: FileGroups,
     order: ServiceOrder,
+    /// The progress of the current round of `place` over the queues.
     pass: Pass,
+    /// The workers that are kept free for large waiting tasks.
     reservations: Reservations,
+    /// The waiting tasks that a site may start while its master is unreachable.
     reserved: reserves::ReservedTasks,
     /// Used to find the classes that only a scarce kind of worker can run.
     census: WorkerCensus,
@@ -141,6 +144,7 @@ pub struct Scheduler {
     download_search: SearchTimer,
     /// Paces the search for tasks whose results are overdue.
     result_search: SearchTimer,
+    /// The last recall of each unfinished task that was taken back from a site.
     recalled: BTreeMap<TaskKey, Recalled>,
     drains: Drains,
     /// The classes that have an `--exclude` list.
@@ -149,14 +153,16 @@ pub struct Scheduler {
     /// The tasks that temporarily avoid a child, ordered by the time at which the avoidance ends.
     avoiding: VecDeque<(Time, TaskKey)>,
     counts: Counts,
-    /// The unfinished tasks that were aborted as stragglers.
+    /// The unfinished tasks that were aborted as stragglers, that is, for running much longer than
+    /// similar tasks.
     straggler_aborts: BTreeMap<TaskKey, Aborts>,
+    /// The child that each interrupted task prefers or avoids for its next lease.
     affinities: BTreeMap<TaskKey, Affinity>,
     /// The children whose disks were too small for each task.
     too_small_disks: BTreeMap<TaskKey, Vec<ChildId>>,
     limits: Limits,
     project: ProjectResources,
-    /// The tasks with a speculative run.
+    /// The tasks with a speculative run: a second copy that races a slow attempt.
     speculated_tasks: BTreeSet<TaskKey>,
     /// Classes with running attempts that may become stragglers.
     watched_classes: BTreeSet<u32>,
@@ -260,9 +266,9 @@ impl Scheduler {
 
     /// Adds a task to the queue of its class, in task number order.
     ///
-    /// The task stays off the child `avoid`, unless no other child could ever run the task. The
-    /// avoidance ends when that child withdraws and renews its offer. For a foreman, the avoidance
-    /// also ends after a timeout.
+    /// The task stays off the child `avoid`, for example because it just failed there, unless no
+    /// other child could ever run the task. The avoidance ends when that child withdraws and renews
+    /// its offer. For a foreman, the avoidance also ends after a timeout.
     ///
     /// Does nothing if the task is already known.
     ///
@@ -293,7 +299,8 @@ impl Scheduler {
         {
             self.dequeue(task);
             self.file_groups.forget(task);
-            // A bare task number sorts before every default position.
+            // Queues are sorted by position. The task number itself is lower than anything that
+            // `default_position` returns, so it puts the task at the front.
             let position = key.task.0;
             self.tasks.get_mut(task).state = SchedulingState::Ready { position, avoid };
             self.enter_queue(task);
@@ -324,7 +331,8 @@ impl Scheduler {
         }
     }
 
-    /// Returns the template of a task's class, if the class is dedicated to one template.
+    /// Returns a task's template (the command and settings that it shares with other tasks), if its
+    /// class holds only tasks of that template.
     pub fn template_of(&self, key: TaskKey) -> Option<TemplateId> {
         let task = self.tasks.find(key)?;
         self.classes.get(self.tasks.get(task).class).spec.template
@@ -386,7 +394,7 @@ impl Scheduler {
         self.watch(task, child, now);
     }
 
-    /// Removes a task that ran for `wall`, and adds that to the run times of its category.
+    /// Removes a task that ran for `run_time`, and adds that to the run times of its category.
     pub fn complete(&mut self, key: TaskKey, wall: Span) {
         let Some(task) = self.tasks.find(key) else {
             return;
@@ -395,7 +403,8 @@ impl Scheduler {
         let category = self.classes.get(class_number).category;
         self.estimates.finish_fetch(self.now, task);
         self.recalled.remove(&key);
-        // Allow the class to be prefetched again, now that there is a fresh run time measurement.
+        // A recall stops the prefetching of a class. Resume it, now that there is a fresh run time
+        // measurement.
         self.classes.get_mut(class_number).was_recalled = false;
         self.classes
             .change_shares(class_number, |share, _| share.run_times.add(wall));

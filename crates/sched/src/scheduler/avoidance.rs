@@ -1,8 +1,8 @@
 //! Limits how long a task avoids a child (worker or foreman).
 //!
 //! A task that was lost or failed on a child prefers a different child. A foreman is avoided only
-//! briefly, because its site has other workers. Otherwise the task could wait while that site has
-//! free slots, which guarantee S1 forbids.
+//! briefly, because its site has other workers. Otherwise the task could keep waiting while that
+//! site has free slots (a violation of guarantee S1).
 
 use muster_proto::machine::Deadline;
 use muster_proto::outcome::Loss;
@@ -20,8 +20,9 @@ impl Scheduler {
         }
     }
 
-    /// Limits a task's avoidance to `AVOIDANCE_DURATION` if a host fault or a full disk caused the
-    /// loss. In those cases the worker is quarantined, so it gets no tasks anyway.
+    /// Lets a task avoid its worker for only `AVOIDANCE_DURATION` if a host fault or a full disk
+    /// ended the attempt. Longer is unnecessary, because such a worker is quarantined and gets no
+    /// tasks anyway.
     pub(super) fn limit_avoidance_after(&mut self, key: TaskKey, loss: Loss) {
         if matches!(loss, Loss::HostFault | Loss::DiskFull) && self.children.placeable() > 1 {
             self.avoiding

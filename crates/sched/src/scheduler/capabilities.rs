@@ -1,7 +1,8 @@
 //! Keeps a task off a child (worker or foreman) in two cases: the child's Muster release lacks a
 //! capability that the task needs, or the task's `--exclude` list names the child.
 //!
-//! Exclusions are tracked per class, a group of tasks with equal requirements.
+//! A class is a group of tasks with equal requirements. Each child's `excluded` set holds the
+//! classes that the child must not run. A `u32` for a child or class is its table index.
 
 use muster_proto::Capabilities;
 

@@ -68,7 +68,7 @@ impl ChildKind {
 /// The leases of one class at one child.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ClassLeases {
-    /// The number of tasks of the class that fit the shapes, counting each shape separately.
+    /// The number of tasks of the class that the child can run at once.
     pub slots: u32,
     running: u32,
     pub prefetched: u32,
@@ -80,8 +80,8 @@ pub(super) struct ClassLeases {
     /// The time that a task spends at a foreman in addition to its run time: round trip, staging
     /// and storing.
     overhead: Span,
-    /// The probe, which is the lease that currently measures `overhead`: its task index, and the
-    /// time at which it got a free slot.
+    /// The probe is the one lease that is being timed to measure `overhead`. This holds its task
+    /// index, and the time at which it got a free slot.
     probe: Option<(u32, Time)>,
 }
 
@@ -97,13 +97,13 @@ impl ClassLeases {
         self.probe.get_or_insert((task, now));
     }
 
-    /// Updates the overhead when a lease ends. If the lease is the probe and ran for `wall`, the
-    /// rest of its elapsed time is a new sample.
+    /// Updates the overhead when a lease ends. For example, if the probe was leased 12 s ago and
+    /// its task ran for 10 s, a sample of 2 s is averaged into the estimate.
     ///
-    /// A probe needs a free slot. If the overhead is overestimated, prefetching keeps all slots
-    /// busy, and no probe could correct the error. The estimate therefore shrinks a little whenever
-    /// a long task ends. Long tasks are prefetched only to hide the overhead, so eventually a slot
-    /// becomes idle and a new probe starts.
+    /// The estimate also shrinks a little whenever another long task ends. Otherwise an estimate
+    /// that is too high would never be corrected: it prefetches so many tasks that no slot is ever
+    /// free, and a probe needs a free slot. Long tasks are prefetched only to hide the overhead, so
+    /// a shrinking estimate prefetches fewer of them, until a slot is free and a new probe starts.
     pub fn end_probe(&mut self, task: u32, now: Time, wall: Option<Span>) {
         if let Some((_, since)) = self.probe.take_if(|(probe, _)| *probe == task)
             && let Some(wall) = wall
@@ -120,8 +120,9 @@ impl ClassLeases {
     /// Returns how many tasks with run time `mean` must be prefetched to keep the slots busy during
     /// the overhead.
     ///
-    /// On a saturated link, more prefetching increases the overhead. The result is therefore capped
-    /// at one task per slot or the usual prefetch limit, whichever is greater.
+    /// On a saturated link, more prefetching increases the overhead, which would cause even more
+    /// prefetching. The result is therefore capped at one task per slot or `PREFETCH_MAX` of work,
+    /// whichever is greater.
     fn tasks_in_overhead(&self, mean: Span) -> u64 {
         let overhead = self.overhead.min(mean.max(PREFETCH_MAX)).0;
         let work = u64::from(self.slots).saturating_mul(overhead);
@@ -161,9 +162,8 @@ pub(super) struct Child {
     pub sites_below: Vec<String>,
     /// The child's position in join order. Positions are never reused.
     pub join_order: NonZeroU32,
-    /// Identifies the child's current period of offering resources. A new number is drawn whenever
-    /// the child resumes offering. A task that avoids this child stops doing so when the number
-    /// changes.
+    /// An id that changes whenever the child offers resources again after withdrawing them. A task
+    /// that avoids this child stores the id, so the avoidance ends when the id changes.
     pub offering_since: NonZeroU32,
     /// The index in the child table, which is reused after the child leaves.
     pub number: u32,
@@ -190,13 +190,14 @@ pub(super) struct Child {
     /// may be stale.
     next_classes: VecDeque<u32>,
     pub leases: TaskList,
-    /// The number of the child's last entry in the change log.
+    /// The sequence number of the child's last entry in the change log of `ChildTable`.
     pub last_log_entry: u64,
     /// Run times at this child, by category.
     pub run_times: SmallMap<u32, RunTimes>,
     pub files: AssumedFiles,
-    /// The digest prefix of the largest input of each task that recently ended at a foreman. An
-    /// entry is kept until the task's slot is refilled. Empty for a worker.
+    /// The input files that a foreman used most recently. Each task that ends there adds the digest
+    /// prefix of its largest input, which stays until the task's slot is refilled. Empty for a
+    /// worker.
     pub ended_task_inputs: VecDeque<u64>,
     /// Classes that the child must not run even if they fit. Either the child has refused the
     /// class, the class excludes the child by name, or the class's tasks keep failing on the child.
@@ -271,8 +272,8 @@ impl Child {
         })
     }
 
-    /// Returns the number of tasks with this request that fit the child. Each shape is counted
-    /// separately, because a task cannot span workers.
+    /// Returns the number of tasks with this request that fit the child. A task cannot span
+    /// workers, so two 3-core workers fit two 2-core tasks, not three.
     pub fn slots(&self, request: &Request) -> u32 {
         slots(&self.shapes, &self.counted_workers, request)
     }
@@ -304,8 +305,8 @@ impl Child {
         })
     }
 
-    /// Passes the end of a lease to a foreman's overhead estimate. `wall` is the task's run time,
-    /// if it ran.
+    /// Passes the end of a lease to a foreman's overhead estimate. `run_time` is `None` if the task
+    /// did not run to completion.
     pub fn end_probe(&mut self, class: u32, task: u32, now: Time, wall: Option<Span>) {
         if self.kind == ChildKind::Foreman
             && let Some(leases) = self.by_class.get_mut(class)
@@ -363,9 +364,10 @@ impl Child {
         let other_classes_time = Span((total_prefetched_ns - leases.prefetched_ns) / 1_000);
         let tasks_in = |span: Span, mean: Span| slots.saturating_mul(span.0) / mean.0.max(1);
         let overhead_tasks = leases.tasks_in_overhead(mean);
-        // Assume at least `RUN_TIME_MIN` per task, because the measured tasks may have done
-        // nothing. Double the tasks that cover the overhead, because half of them are used up
-        // before a refill.
+        // `min_share` is the number of tasks that are allowed regardless of `queue_share`. It
+        // assumes at least `RUN_TIME_MIN` per task, because the measured tasks may have done
+        // nothing. It counts `overhead_tasks` twice, because a refill starts only when half of the
+        // tasks are used up.
         let min_share = tasks_in(MIN_SHARE_SPAN, mean.max(RUN_TIME_MIN)) + 2 * overhead_tasks;
         let window = if has_several_masters && self.kind == ChildKind::Worker {
             SHARED_PREFETCH_MAX
@@ -420,7 +422,8 @@ impl Child {
         false
     }
 
-    /// Removes a lease of `class`.
+    /// Removes a lease of `class`, and updates the counts in `classes`, whose `change_*` methods
+    /// take the number of tasks added and the number removed.
     pub fn remove_lease(&mut self, class: u32, request: &Request, classes: &mut ClassTable) {
         let leases = self.class_leases(class, request);
         if leases.running == 0 {

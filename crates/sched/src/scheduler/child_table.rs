@@ -27,14 +27,15 @@ pub(super) struct ChildTable {
     placeable: u64,
     /// The change log, as pairs of a sequence number and a child's number.
     ///
-    /// A change is skipped if a later change of the same child supersedes it. Superseded changes
-    /// are dropped once they are the majority.
+    /// Readers use only the latest entry of each child. The older entries are dropped once they are
+    /// the majority.
     changes: VecDeque<(u64, u32)>,
     last_change: u64,
-    /// The last change that any class has read. A child with a later entry need not be logged
-    /// again, because every class will still see that entry.
+    /// The sequence number of the newest entry that any class has read. If this is 10 and a child
+    /// has entry 12, another change of that child need not be logged, because every class has yet
+    /// to read entry 12.
     last_read: u64,
-    /// The children whose eligibility for classes may have changed.
+    /// The children that may now be allowed to run different classes than before.
     eligibility_changed: BTreeSet<u32>,
 }
 
@@ -44,7 +45,7 @@ impl ChildTable {
         self.by_id.get(&id).copied()
     }
 
-    /// Returns the next sequence number in join order.
+    /// Returns the next unused position in join order.
     pub fn next_joined(&mut self) -> NonZeroU32 {
         let next = self
             .last_joined
@@ -124,7 +125,7 @@ impl ChildTable {
             .for_each(|number| self.mark_changed(number));
     }
 
-    /// The number of the last change.
+    /// The sequence number of the newest entry in the change log.
     pub fn last_change(&self) -> u64 {
         self.last_change
     }

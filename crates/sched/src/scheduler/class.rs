@@ -52,7 +52,8 @@ pub struct ClassSpec {
     /// For function-call tasks, a hash of the server program, which not every worker can run. 0 for
     /// other tasks.
     pub server: u64,
-    /// Whether a straggler gets a speculative run on another child, instead of being aborted.
+    /// Whether a straggler keeps running while a second copy (a speculative run) starts on another
+    /// child, instead of being aborted.
     pub has_speculation: bool,
     /// Whether a speculative run needs the master's permission, because the master limits how these
     /// tasks start.
@@ -64,7 +65,8 @@ pub struct ClassSpec {
     /// The tasks that share `leased_max` and `start_interval`. Without a group, neither limit
     /// applies.
     pub group: Option<LimitGroup>,
-    /// The template to which this class is dedicated, if any.
+    /// Set if the class holds only the tasks of one template. A template is the command and
+    /// settings that many tasks share.
     pub template: Option<TemplateId>,
     /// The capabilities that a child's release must have.
     pub needs: Capabilities,
@@ -162,8 +164,8 @@ pub(super) struct Class {
     /// Until this time, failed tasks are not moved to other hosts, because the class fails on all
     /// hosts.
     pub fails_everywhere_until: Time,
-    /// Until this time, tasks whose program cannot start are held back, because another site may
-    /// still start workers for them.
+    /// Until this time, tasks whose program could not start are held back, because another site may
+    /// still start workers that can run them.
     pub awaits_site_until: Option<Time>,
     /// How often the first task was skipped because a later task suited the child better.
     pub head_skip_count: u32,
@@ -171,10 +173,11 @@ pub(super) struct Class {
     pub free_slots: BTreeSet<ChildRef>,
     /// Children without a free slot that may prefetch a task of this class; verified before use.
     pub prefetching: PrefetchCandidates,
-    /// The last entry of the children's change log that `free_slots` and `prefetching` reflect.
+    /// The sequence number up to which this class has read the change log of `ChildTable`. Later
+    /// changes are not yet reflected in `free_slots` and `prefetching`.
     pub last_seen_change: u64,
-    /// Running attempts that may become stragglers, grouped by how often their straggler threshold
-    /// has been doubled.
+    /// Running attempts that may become stragglers. The key says how often the attempt's straggler
+    /// threshold has been doubled, so key 2 means four times the usual threshold.
     pub watched: BTreeMap<u32, BTreeSet<WatchedAttempt>>,
 }
 

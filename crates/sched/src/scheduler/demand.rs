@@ -70,9 +70,10 @@ impl Scheduler {
 
     /// Summarises a step's classes in a few entries.
     ///
-    /// The smallest class in each dimension gets its own entry, because a pool's workers may be too
-    /// small for the other classes. The other classes are sorted by size and split into `parts`
-    /// groups. Each group is reported with the largest size in the group.
+    /// The class that needs the fewest cores gets its own entry, because a pool's workers may be
+    /// too small for the other classes. The same goes for memory, disk and time. The other classes
+    /// are sorted by size and split into `group_count` groups. Each group is reported with its
+    /// largest size: classes of 5, 6 and 7 GB become one entry of 7 GB.
     fn describe_step(&self, step: &Step, parts: usize) -> Vec<(Rank, WaitingTasks)> {
         let dimensions: [fn(&Size) -> u64; 4] = [
             |size| size.resources.cores_milli.into(),
@@ -100,7 +101,8 @@ impl Scheduler {
             let queued = part
                 .iter()
                 .map(|(_, rank)| u64::from(self.classes.get(rank.class).queue.length));
-            // The classes in a step share their limits, so all groups draw on one allowance.
+            // The classes in a step share their limits. If 10 more tasks may start and the first
+            // group reports 7, the other groups together report at most 3.
             let allowed = allowed.get_or_insert_with(|| u64::from(self.allowed_count(first.class)));
             tasks.count = queued.sum::<u64>().min(*allowed);
             *allowed -= tasks.count;
@@ -129,9 +131,11 @@ impl Scheduler {
 
     /// Sorts the demand of all projects into scheduling order, for this site's pools.
     ///
-    /// If several projects or people compete, their entries are split into pieces and interleaved.
-    /// The next piece goes to whoever has the fewest cores for their fair share, counting the
-    /// pieces listed so far. Later pieces are larger, which keeps the list short.
+    /// If several projects or submitters compete, their entries are split into pieces and
+    /// interleaved. For example, 100 tasks of A and 100 tasks of B are listed as 1 of A, 1 of B, 1
+    /// of A and so on. The next piece comes from whoever has the fewest cores relative to their
+    /// fair share, counting the pieces listed so far. Later pieces are larger, which keeps the list
+    /// short.
     pub fn sort_demand(&self, mut waiting: Vec<WaitingTasks>) -> Vec<WaitingTasks> {
         waiting.sort_by_key(|tasks| (Reverse(tasks.priority), tasks.first));
         let mut entries_left = waiting.len();
@@ -172,8 +176,9 @@ impl Scheduler {
             let mut piece = queue[0].clone();
             let cores_per_task = u64::from(piece.resources.cores_milli.max(1));
             if has_rivals && sorted.len() + entries_left < SHAPES_MAX {
-                // A piece is a quarter of the person's cores listed so far. It has at least enough
-                // tasks to fill a GPU, because tasks that share a GPU go into one job.
+                // If 40 cores are already listed for this submitter, the next piece has a quarter
+                // of that, 10 cores. A piece has at least enough tasks to fill a GPU, because tasks
+                // that share a GPU go into one batch job.
                 let tasks_per_gpu = WHOLE_GPU / piece.request().milli_of_each_gpu();
                 piece.count = piece
                     .count
@@ -231,8 +236,8 @@ impl Scheduler {
         for &number in &child.excluded {
             let class = self.classes.get(number);
             let mut features = class.spec.features.split_ascii_whitespace();
-            // The reason for an exclusion is not stored. Blame a missing directory only if nothing
-            // else explains the exclusion.
+            // `child.excluded` lists the classes that the worker must not run, but not why. Assume
+            // that the class's directory (`place`) is missing only if there is no other reason.
             let has_other_reason = !child.capabilities.contains(class.needs)
                 || child.has_name_among(&class.spec.excluded)
                 || Self::failing_until(number, child).is_some()

@@ -30,7 +30,8 @@ struct Drain {
 pub(super) struct Drains {
     /// The drains of each master. The drains without a master apply to all masters.
     windows: BTreeMap<Option<MasterId>, Vec<Drain>>,
-    /// Whether any batch job is marked as retiring. See `set_retiring_jobs`.
+    /// Whether a pool is waiting for any batch job to become idle in order to cancel it. See
+    /// `set_retiring_jobs`.
     has_retiring: bool,
     /// Whether this site has a pool that can replace workers when they exit.
     has_pool: bool,
@@ -66,7 +67,8 @@ impl Drains {
 }
 
 impl Scheduler {
-    /// Replaces the drains that apply to one master's tasks.
+    /// Replaces the drains that apply to one master's tasks. `wall` converts their wall-clock times
+    /// to the scheduler's time.
     pub fn set_drains(&mut self, owner: MasterId, windows: &[DrainWindow], wall: WallStart) {
         self.replace_drains(Some(owner), windows, wall);
     }
@@ -114,8 +116,8 @@ impl Scheduler {
         names.into_iter().take(DRAINS_MAX).cloned().collect()
     }
 
-    /// Advances the scheduler's clock. Returns whether a drain has begun or ended, or a host
-    /// exclusion has ended.
+    /// Advances the scheduler's clock. Returns whether a drain has begun or ended, or a host on
+    /// which a class kept failing may run that class again.
     pub fn advance_drains(&mut self, now: Time) -> bool {
         let transition = self.drains.next_transition(self.now);
         self.now = now;

@@ -87,8 +87,9 @@ impl Scheduler {
             .is_ok()
     }
 
-    /// Returns whether the class can run somewhere other than on the avoided child. `avoid` is that
-    /// child's `offering_since` value. Costs O(children) if the answer is no.
+    /// Returns whether the class can run on a child other than the one that a task avoids, for
+    /// example after failing there. `avoid` identifies that child by its `offering_since`. Costs
+    /// O(children) if the answer is no.
     pub(super) fn can_avoid(&self, class: u32, avoid: NonZeroU32) -> bool {
         self.children
             .iter()
@@ -118,9 +119,9 @@ impl Scheduler {
 
     /// Returns whether the child's batch job would end before a task of the class finishes.
     ///
-    /// The task's duration is taken to be its time limit, or else the recent run time of its
-    /// category. If the recent run time exceeds the job's entire lifetime, the task is tried
-    /// anyway, because this task may be shorter than usual.
+    /// The task's duration is taken to be its time limit, or else the recent run time of similar
+    /// tasks. If the recent run time exceeds the job's entire lifetime, the task is tried anyway,
+    /// because this task may be shorter than usual.
     fn lacks_time(&self, class: u32, child: &Child) -> bool {
         let Some((ends, lifetime)) = child.ends else {
             return false;

@@ -67,10 +67,11 @@ pub(super) struct Fetch {
     pub since: Time,
     /// All large inputs of the task.
     pub inputs: Vec<FileRef>,
-    /// The inputs that are counted in [`Site::awaited`]. Empty if the download cannot be timed.
-    /// That happens if the child is too old to report when downloads end, or if the task also
-    /// waited for a slot.
+    /// The inputs whose download is being timed, which are also counted in [`Site::awaited`]. Empty
+    /// if the download cannot be timed, because the child's release is too old to report when
+    /// downloads end, or because the task also waited for a slot.
     pub awaited: Vec<FileRef>,
+    /// Whether the child has been asked to give the task back.
     pub is_recalled: bool,
 }
 
@@ -81,7 +82,7 @@ pub(super) struct Upload {
     pub bytes: u64,
     /// The task's class, to which the upload holds a reference.
     pub class: u32,
-    /// Whether the task may still get a speculative copy.
+    /// Whether the task may still be run a second time elsewhere (a speculative copy).
     pub may_copy: bool,
 }
 
@@ -263,7 +264,8 @@ impl Estimates {
         self.fetches.remove(&task);
     }
 
-    /// Leaves a lease out of its link's measurements. The lease can still become overdue by its age.
+    /// Stops using a lease's download to measure the site's link. The fetch stays tracked, so that
+    /// the task can still be taken back if it has waited too long.
     pub fn stop_measuring(&mut self, now: Time, task: u32) {
         let Some(fetch) = self.fetches.get_mut(&task) else {
             return;
@@ -278,7 +280,7 @@ impl Estimates {
         }
     }
 
-    /// Updates the estimates with a task that ran for `wall`.
+    /// Updates the estimates with the run time of a finished task.
     pub fn add_run(&mut self, now: Time, site: u32, category: &mut CategoryEstimate, wall: Span) {
         let mut slowdown = 0;
         if wall >= COMPARED_RUN_MIN {
@@ -308,9 +310,9 @@ impl Estimates {
         self.fallback_task = *typical;
     }
 
-    /// Compares the run time `wall` with recent run times of the same category at the fastest other
-    /// site. Old run times are ignored, because earlier tasks may have been shorter. Returns
-    /// whether a comparison was possible.
+    /// Compares `run_time` with recent run times of the same category at the fastest other site.
+    /// Old run times are ignored, because earlier tasks may have been shorter. Returns whether a
+    /// comparison was possible.
     fn compare_speed(
         &mut self,
         now: Time,
@@ -341,8 +343,9 @@ impl Scheduler {
         let (task, work) = (self.typical_task(class), self.work_at(class, site));
         let site = self.estimates.site(site);
         let upload_time = |bytes| site.upload.time_for(self.now, bytes, task.output_bytes);
-        // Count the bytes that must be uploaded before this task's result. Those uploads overlap
-        // with its run.
+        // The site's pending uploads and the results of its other leases use the link before this
+        // task's result. They are uploaded while this task runs, so only the longer of the two
+        // times counts.
         let queued_upload_bytes = match task.output_bytes {
             0 => 0,
             bytes => bytes

@@ -42,7 +42,7 @@ pub enum WaitReason {
     Excluded,
     /// Tasks of this class fail immediately on the children that they fit.
     HostsFail {
-        /// When the first excluded child is tried again.
+        /// The earliest time at which one of those children is tried again.
         until: Time,
     },
     /// No child that the task fits can see the task's directory.
@@ -51,21 +51,22 @@ pub enum WaitReason {
     NoFeatures,
     /// No child that the task fits serves the task's submitter.
     NotServed,
-    /// Every child that the task fits is in quarantine.
+    /// Every child that the task fits is in quarantine, because all its recent tasks failed.
     Quarantined {
         /// When the first quarantine ends.
         until: Time,
     },
-    /// Every child that the task fits is drained.
+    /// Every child that the task fits is drained, that is, taken out of service by a user or
+    /// operator.
     Drained,
     /// Every child that the task fits will exit before the task would finish.
     NoTime,
-    /// The task's group has reached its limit of concurrent runs.
+    /// The task shares a limit on concurrent runs with other tasks, and that limit is reached.
     AtLimit {
         /// The maximum number of concurrent runs.
         most: u32,
     },
-    /// The task waits for its group's start interval to pass.
+    /// The task waits until the minimum interval between two starts has passed.
     Paced,
     /// Other tasks are ahead in the scheduling order.
     Behind(TasksAhead),
@@ -209,7 +210,9 @@ impl Scheduler {
         })
     }
 
-    /// Returns why no child may run a class, based on the child that passes the most rules.
+    /// Returns why no child may run a class, based on the child that comes closest. `Ineligible`
+    /// sorts in the order in which the rules are checked, so the greatest value belongs to the
+    /// child that passed the most rules.
     fn explain_ineligibility(&self, class: u32) -> Option<WaitReason> {
         let request = &self.classes.get(class).spec.request;
         let placeable = || self.children.iter().filter(|child| child.is_placeable());
@@ -243,6 +246,9 @@ impl Scheduler {
 
     /// Counts the queued tasks of the same project that compete with `task`: tasks with a higher
     /// priority, the submitter's earlier tasks, and other people's tasks with the same priority.
+    ///
+    /// Classes that need scarce workers (a lower `supply`) are served first, so classes with a
+    /// higher `supply` than the task's do not count.
     fn tasks_ahead(&self, task: u32) -> TasksAhead {
         let task_class = self.classes.get(self.tasks.get(task).class);
         let mut ahead = TasksAhead::default();

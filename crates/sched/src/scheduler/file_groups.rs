@@ -9,12 +9,13 @@ use rustc_hash::FxHashMap;
 
 use super::child::file_prefix;
 
-/// Identifies a group by the person who submitted its tasks, their priority, and the digest prefix
-/// of the shared file.
+/// Identifies a group. Its tasks have the same submitter, priority and largest input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct GroupKey {
+    /// The index of the person who submitted the tasks.
     pub person: u32,
     pub priority: Reverse<i32>,
+    /// The first eight bytes of the file's digest.
     pub file: u64,
 }
 

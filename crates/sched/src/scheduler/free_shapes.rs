@@ -10,7 +10,7 @@
 //! projects. The free shapes decide to which site a waiting task is moved.
 //!
 //! A class is a queue of tasks with equal requirements. A step is a group of classes that differ
-//! only slightly in size.
+//! only slightly in size. A reserved worker is being kept free for a large waiting task.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -101,8 +101,8 @@ impl FreeShapes {
 pub(super) struct SiteReport {
     /// The tasks that wait for a slot at the site.
     pub waiting: BTreeMap<MasterId, Vec<TaskKey>>,
-    /// Maps a submitter's index to their project and the total resources of their tasks in
-    /// `waiting`.
+    /// The total resources that each submitter's tasks in `waiting` request, with the master that
+    /// owns those tasks. The key is the submitter's index.
     pub waiting_by_person: BTreeMap<u32, (MasterId, ResourceSum)>,
     /// False if the foreman runs an earlier release that reports only its number of free cores.
     /// These cores are then treated as one shape with unlimited memory.
@@ -202,8 +202,9 @@ impl Scheduler {
         let mut open = self.open_children_with_shapes();
         open.sort_unstable_by_key(|(child, free)| (Reverse(free.0.keys().last()), *child));
         // Leave out the workers that a blocked class (a class that found no slot) is waiting for,
-        // emptiest first. These workers are not reserved yet, but they would be reserved as soon as
-        // a parent sent another task to fill them.
+        // emptiest first. For example, an 8-core task waits for a worker that has 6 cores free. If
+        // those cores were reported, a parent would send a small task for them. The worker would
+        // then be reserved for the 8-core task, and the small task would have to wait.
         for class in self.pass.blocked.clone() {
             let mut workers_needed = self
                 .startable_count(class)
@@ -251,7 +252,8 @@ impl Scheduler {
         }
     }
 
-    /// Returns the largest sizes for which a child may have a slot, including reserved workers.
+    /// Returns upper bounds on the size (resources and time) of a task that could be leased now.
+    /// Reserved workers are included.
     pub(super) fn leasable_sizes(&self) -> Vec<Size> {
         let mut largest: Vec<Size> = Vec::new();
         for child in self.children.iter().filter(|child| child.is_placeable()) {
@@ -300,8 +302,9 @@ impl Scheduler {
         }
     }
 
-    /// Whether a site would start a task although all its resources are leased. That happens if the
-    /// tasks that wait there need other workers, for example workers with a feature.
+    /// Whether a site would start a task although all its resources are leased. For example, if the
+    /// leased tasks all wait for the few workers with some feature, the site's other workers are
+    /// idle.
     pub(super) fn has_unused_slot(&mut self, class: u32, child: u32) -> bool {
         self.children.get(child).has_backlog() && self.reported_slots(class, child) > Some(0) && {
             let (child, request) = (

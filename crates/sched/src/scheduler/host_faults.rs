@@ -59,8 +59,9 @@ pub struct HostRun<'a> {
 pub enum MoveScope {
     /// This parent may not start the task again.
     None,
-    /// Within a foreman's site. A task may be moved `MOVES_MAX` times. The foreman leaves the last
-    /// move to the master, unless the site has a good host.
+    /// Within a foreman's site. A task may be moved `MOVES_MAX` times in total. Unless the site has
+    /// a good host, the foreman does not use the last of these moves, so that the master can still
+    /// try another site.
     Site,
     /// Anywhere in the project. Used by masters.
     Project,
@@ -80,9 +81,9 @@ pub enum HostVerdict {
 /// The evidence about whether one class works on one child.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct HostRecord {
-    /// `None` until a task has worked on this child. Then holds that task's submit (the batch in
-    /// which the task was submitted), if it has one. The submit matters because several submits of
-    /// one program share a class.
+    /// The submit (batch of tasks) of the last task that worked on this child. `None` if no task
+    /// has worked, and `Some(None)` if that task belongs to no submit. The submit matters because
+    /// several submits of one program share a class.
     works_for: Option<Option<SubmitKey>>,
     /// The number of failures that the host may have caused since a task last worked.
     failures: u32,
@@ -96,8 +97,9 @@ pub(super) struct HostRecord {
     /// How often the child has been excluded. Determines the length of the next exclusion.
     exclusions: u32,
     excluded_until: Option<Time>,
-    /// How often the child has refused the class since the class last ran there. At most one
-    /// refusal is counted for each resource offer from the child.
+    /// How often the child has refused the class (returned a task as one that it cannot run) since
+    /// the class last ran there. At most one refusal is counted for each resource offer from the
+    /// child.
     refusals: u8,
 }
 
@@ -116,8 +118,8 @@ pub(super) struct HostFaults {
     exclusions: BTreeSet<(Time, ChildId, u32)>,
     /// The sites that could start more workers. Entries may be stale.
     pool_sites: BTreeSet<ChildId>,
-    /// The end of each wait for a site in `pool_sites`, with the waiting class. The class may no
-    /// longer exist.
+    /// `(deadline, class)` for each class that waits for a site in `pool_sites` to start its first
+    /// worker. The class may no longer exist.
     site_waits: BTreeSet<(Time, u32)>,
     /// Whether an exclusion has ended since the last call of `end_host_exclusions`.
     has_lifted_exclusion: bool,
@@ -148,6 +150,7 @@ struct FailureReport {
 enum Prospect {
     Good,
     Untested,
+    /// Other tasks of the class have failed on the child.
     Doubtful,
     /// The task has failed on the child's host, or the child keeps refusing the task's class.
     Tried,
@@ -280,9 +283,9 @@ impl Scheduler {
 
     /// Returns the children at which no worker should start for a class, because it fails there.
     pub(super) fn failing_children(&self, class: u32) -> impl Iterator<Item = &Child> {
-        // While the class waits for another site, also list the children that have only a few
-        // failures. Moved tasks avoid these children too, and otherwise no pool might start a
-        // worker for those tasks.
+        // While the class waits for another site, also list the children that have too few failures
+        // to be excluded. Moved tasks avoid these children too. If the list left them out, the
+        // pools might count on them and start no worker for the moved tasks.
         let has_failed = move |child: &&Child| {
             let record = child.host_records.get(class);
             record.is_some_and(|record| record.failures > 0 && record.works_for.is_none())
@@ -390,8 +393,9 @@ impl Scheduler {
         let record = self.record(pair);
         record.failures += 1;
         record.refusals = 0;
-        // Require more failures than running tasks. Immediate failures arrive before the first
-        // success, so a good host may just be busy with the tasks that work.
+        // Require more failures than running tasks, because immediate failures arrive before the
+        // first success. For example, a host that has failed 5 tasks but is still running 20 others
+        // may well be good.
         record.is_failing |= if symptom == Symptom::CannotStart && !has_worked_here {
             record.failures >= FAILED_STARTS_MIN
         } else {
@@ -428,7 +432,8 @@ impl Scheduler {
         let may_move = match run.scope {
             MoveScope::None => false,
             MoveScope::Site if moves == MOVES_MAX - 1 => {
-                // With this symptom, only a good host counts as better.
+                // Use the last move only for a good host. Passing `LacksProgramLate` makes
+                // `has_better_host` accept no other kind.
                 self.has_better_host(now, pair, Symptom::LacksProgramLate)
             }
             MoveScope::Site | MoveScope::Project => moves < MOVES_MAX || must_move,
@@ -449,9 +454,9 @@ impl Scheduler {
         true
     }
 
-    /// Called at a master that has no better host for a task. If the task's site left the last
-    /// permitted move unused, gives that move back so that the site can try a third host. Returns
-    /// whether the move was given.
+    /// A foreman saves a task's last move for the master (see `MoveScope::Site`). If the master has
+    /// no better host either, it uses that move to send the task back, so that the site can try a
+    /// third host. Returns whether it does so.
     fn give_last_move_to_site(
         &mut self,
         key: TaskKey,

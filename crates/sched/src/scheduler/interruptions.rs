@@ -1,6 +1,6 @@
-//! Placement hints for interrupted tasks. The next attempt prefers the child (worker or foreman)
-//! that has the task's checkpoint, or avoids the child if the task was aborted there for being too
-//! slow.
+//! Affinities: where an interrupted task should or should not run next. The next attempt prefers
+//! the child (worker or foreman) that has the task's checkpoint, or avoids the child if the task
+//! was aborted there for being too slow.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use super::placement::SlotKind;
 use super::task_table::SchedulingState;
 use super::{ChildId, Scheduler};
 
-/// A placement hint that lasts until the task's next lease.
+/// A task's preference for or against a child. It lasts until the task's next lease.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Affinity {
     /// The child has the task's checkpoint or inputs.
@@ -22,8 +22,8 @@ pub(super) enum Affinity {
 }
 
 impl Scheduler {
-    /// Stops monitoring an attempt that has ended, but keeps its slot occupied until
-    /// [`Scheduler::interrupt`].
+    /// Stops checking whether an attempt is too slow, because it has ended. Its slot stays occupied
+    /// until [`Scheduler::interrupt`].
     pub fn hold_slot(&mut self, key: TaskKey) {
         if let Some(task) = self.tasks.find(key)
             && let SchedulingState::Running { child, since } = self.tasks.get(task).state
@@ -33,8 +33,8 @@ impl Scheduler {
         }
     }
 
-    /// Ends the lease of a task that was interrupted after running for `wall`, and records a hint
-    /// for its next attempt.
+    /// Ends the lease of a task that was interrupted after `run_time`, and sets the affinity for
+    /// its next attempt.
     pub fn interrupt(&mut self, key: TaskKey, wall: Span) {
         let Some(child) = self.child_of(key) else {
             return;
@@ -61,7 +61,7 @@ impl Scheduler {
         }
     }
 
-    /// Returns whether a task's attempt is being aborted as a straggler.
+    /// Returns whether a task's attempt is being aborted for being too slow.
     pub fn is_aborted(&self, key: TaskKey) -> bool {
         let state = self.tasks.find(key).map(|task| self.tasks.get(task).state);
         matches!(state, Some(SchedulingState::Straggling { .. }))

@@ -35,6 +35,7 @@ impl StepNumbers {
             self.last = self.last.wrapping_add(1);
             self.last
         });
+        // Count one more class in the step.
         self.by_number.entry(number).or_insert((rounded, 0)).1 += 1;
         number
     }
@@ -51,12 +52,13 @@ impl StepNumbers {
     }
 }
 
-/// The classes with ready tasks, keyed by whether their workers are scarce and by step id. A class
-/// is identified by its `Rank`, its sort key in the scheduling order.
+/// The steps that have ready tasks. The key is `(supply, step id)`, where the supply says whether
+/// few or many workers can run the tasks. A class is identified by its `Rank`, its sort key in the
+/// scheduling order.
 #[derive(Debug, Default)]
 pub(super) struct Ladder(BTreeMap<(Supply, u32), Step>);
 
-/// The classes in one step, grouped into blocks by queue position.
+/// The classes in one step. Classes with nearby queue positions form a block, keyed by `block_of`.
 #[derive(Debug, Default)]
 pub(super) struct Step(BTreeMap<u64, Block>);
 
@@ -159,6 +161,7 @@ mod tests {
                 master: 0,
                 priority: Reverse(0),
                 person: 0,
+                // Only 100 positions, so that ranks repeat, spread over 16 blocks.
                 position: 40 * rng.below(100),
                 class: 0,
                 step: 1,

@@ -1,8 +1,9 @@
 //! Enforces the limits that a group of tasks shares: the number of concurrent attempts (`--jobs`),
 //! and the interval between starts (`--delay`).
 //!
-//! Retries and speculative copies count like any other attempt. The interval begins when a child
-//! reports the start, because a leased task may wait for its files or for a slot.
+//! Retries and speculative copies (second runs of slow tasks) count like any other attempt. The
+//! interval begins when the child (worker or foreman) reports the start, because a leased task may
+//! wait for its files or for a slot.
 //!
 //! A class (a queue of tasks with equal requirements) with limits belongs to a [`LimitGroup`].
 //! Placement checks `limit_of` before each task. The scheduler calls `count_attempt` when a lease

@@ -68,9 +68,10 @@ impl Scheduler {
         if let Some(number) = self.children.find(child) {
             let site = self.children.get(number).site_number;
             self.estimates.cpus_of(site).note_workers(shapes);
-            // A task avoids the child on which it was lost, for as long as the child's
-            // `offering_since` stays the same. A site that lost all its workers and now has new
-            // workers need not be avoided, so change the value.
+            // After an attempt is lost on a child, the task avoids that child. If a site lost all
+            // its workers and now has new ones, there is no reason to avoid it any more. Tasks
+            // remember the child by its `offering_since`, so an unused value there ends the
+            // avoidance.
             let had_no_workers = self.children.get(number).shapes.is_empty();
             if had_no_workers && !shapes.is_empty() {
                 let since = self.children.next_joined();

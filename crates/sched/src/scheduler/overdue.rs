@@ -2,7 +2,8 @@
 //! site from holding up the work (guarantee S4).
 //!
 //! A lease is a task that was handed to a child (worker or foreman). To recall a task is to ask the
-//! child to return it. A pool starts workers as batch jobs or over ssh.
+//! child to return it. A fetch is the download of one lease's inputs. A class is a queue of tasks
+//! with equal requirements. A pool starts workers as batch jobs or over ssh.
 //!
 //! | the task | what happens |
 //! |---|---|
@@ -44,8 +45,8 @@ impl SearchTimer {
         self.due.is_none()
     }
 
-    /// Schedules the next search. The interval grows with the age of the work, which began at
-    /// `since`.
+    /// Schedules the next search. Older work is checked less often: if it began (`since`) 160 s
+    /// ago, the next search is in 10 s.
     fn repeat(&mut self, now: Time, since: Option<Time>) {
         self.due = since.map(|since| now + Span(now.since(since).0 / 16).max(SEARCH_INTERVAL));
     }
@@ -269,7 +270,7 @@ impl Scheduler {
     }
 
     /// Returns whether a task may be recalled. The task must have waited for `MOVE_THRESHOLD`. It
-    /// is not taken from a paused child, or from the child that the user prefers most.
+    /// is not taken from a paused child, or from the user's first choice (preference 0).
     fn may_leave(&self, task: u32) -> bool {
         let (entry, fetch) = (self.tasks.get(task), &self.estimates.fetches[&task]);
         let preferred = &self.classes.get(entry.class).spec.policy.preferred;
@@ -283,9 +284,10 @@ impl Scheduler {
     fn time_saved_by_move(&self, task: u32, target: Option<u32>, moved: &MovedDownloads) -> Span {
         let (fetch, class) = (&self.estimates.fetches[&task], self.tasks.get(task).class);
         let (holder, unmeasured_site) = (self.estimates.site(fetch.site), Site::default());
-        // Estimate the remaining download time at the current site. An untimed download is assumed
-        // to need as much time again as it has taken. Otherwise use the link's backlog, minus the
-        // downloads that this search has already moved away.
+        // Estimate the remaining download time at the current site. If the download's speed is not
+        // being measured (`awaited` is empty), assume that it needs as much time again as it has
+        // taken. Otherwise use the link's backlog, minus the downloads that this search has already
+        // moved away.
         let download_here = match sum_bytes(holder.missing(&fetch.inputs)) {
             0 => return Span::ZERO,
             _ if fetch.awaited.is_empty() => self.now.since(fetch.since),
@@ -311,6 +313,7 @@ impl Scheduler {
         });
         let other = target.map_or(&unmeasured_site, |site| self.estimates.site(site));
         let download_there = other.download_time(self.now, &fetch.inputs, extra_bytes);
+        // The time to run the task and upload its result, at each site.
         let [rest_here, rest_there] = [fetch.site, target.unwrap_or(fetch.site)]
             .map(|site| self.turnaround(class, site).usual);
         // Count the new download twice, as a penalty for wasting the bytes that have already

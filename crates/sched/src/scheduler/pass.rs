@@ -5,6 +5,9 @@
 //! class that finds no slot is **blocked**: later classes are kept off the workers that the blocked
 //! class needs. A **miss** is a visit to a class that cannot place its next task.
 //!
+//! A class's **supply** is scarce if only few workers can run it, and ample otherwise. Scarce
+//! classes are served first. A child is a worker or foreman.
+//!
 //! After [`BLOCKED_MAX`] classes have placed nothing, the pass switches to searching by **step** (a
 //! group of similarly sized classes, see `ladder`). It then visits only classes that fit some free
 //! resources. The cost of a pass therefore grows with the number of steps, not with the number of
@@ -27,9 +30,10 @@ use super::{Placement, PlacementProgress, Scheduler, TaskInputs};
 pub(super) struct Pass {
     /// The classes that found no slot, in scheduling order.
     pub blocked: Vec<u32>,
-    /// The start of the period in which free slots are held for a master that is below its fair
-    /// share. `held_until` is the end.
+    /// When the scheduler last began to keep slots free for a master that is about to send a task
+    /// (see `replying_master`).
     held_from: Option<Time>,
+    /// Until when the last pass keeps slots free for that master, if it does.
     pub held_until: Option<Time>,
 }
 
@@ -104,8 +108,9 @@ impl Scheduler {
                 return PlacementProgress::BudgetSpent;
             }
         }
-        // Release the reservations that are no longer needed. This is only known after a complete
-        // pass.
+        // Release the workers that were reserved for classes that are no longer blocked. A blocked
+        // class keeps at most one worker per queued task. Only a complete pass shows which classes
+        // are blocked.
         let (blocked, classes) = (&self.pass.blocked, &self.classes);
         self.reservations.trim(|class| {
             if blocked.contains(&class) {
@@ -285,6 +290,7 @@ impl Scheduler {
         self.apply_census();
     }
 
+    /// Updates each class's supply if the census (the count of workers by size) has changed.
     fn apply_census(&mut self) {
         if !self.census.take_changed() {
             return;

@@ -83,9 +83,9 @@ impl Scheduler {
             })
         {
             if let Some(limit) = self.limit_of(class) {
-                // Hold back the project resources for this class, because later classes that need
-                // less would take each unit as it becomes free. Skip this if no child could run the
-                // class.
+                // Hold back the project's counted resources, such as licences, for this class. If
+                // it needs 4 licences, later classes that need 1 would otherwise take each licence
+                // as it becomes free. Skip this if no child could run the class.
                 if limit == WaitReason::ProjectResourcesInUse && self.has_child_for(class) {
                     self.project
                         .withhold_for(&self.classes.get(class).spec.project_resources);
@@ -145,9 +145,10 @@ impl Scheduler {
         let class = self.tasks.get(task).class;
         let holder = self.children.get_mut(child);
         let spec = &self.classes.get(class).spec;
-        // A probe measures a site's overhead per task, and a known overhead causes extra
-        // prefetching. Skip the probe for `CachedFiles` tasks. They are best chosen only when a
-        // slot is free, based on the files that the worker has then.
+        // Time this lease (a "probe") to learn the site's overhead per task, which the site then
+        // covers by prefetching more. Skip this for `CachedFiles` tasks, because prefetching harms
+        // them: they are best chosen when a slot is free, based on the files that the worker has
+        // then.
         let follows_files = spec.policy.algorithm == Algorithm::CachedFiles;
         if kind == SlotKind::Running && holder.kind == ChildKind::Foreman && !follows_files {
             holder
@@ -429,9 +430,11 @@ impl Scheduler {
     fn may_prefetch(&mut self, class_number: u32, child: u32) -> bool {
         let class = self.classes.get(class_number);
         let mean = self.categories.get(class.category).run_times.recent();
-        // Some tasks must not be prefetched. A prefetched task starts whenever its child has a
-        // slot, which would defeat `--delay`. While it waits, it would also hold project resources,
-        // and its worker's remaining time could become too short.
+        // Three kinds of task must not be prefetched, because a prefetched task waits and then
+        // starts whenever its child has a slot:
+        // - A task with `--delay` could start too early.
+        // - A task with project resources would hold them while it waits.
+        // - A task that needs a minimum worker lifetime could find too little of it left.
         let may_wait = class.spec.start_interval.is_none()
             && class.spec.project_resources.is_empty()
             && class.spec.time_need.is_none();

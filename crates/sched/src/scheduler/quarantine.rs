@@ -115,7 +115,8 @@ impl Health {
             };
         }
         self.streak.length += 1;
-        // Count the failures elsewhere since the streak began, by subtracting the streak itself.
+        // Count the failures on other children since the streak began, by subtracting the streak
+        // itself. `counts` does not include the current failure yet, hence the `- 1`.
         let failed = counts.failed - self.streak.before.failed - (self.streak.length - 1);
         let succeeded = counts.succeeded - self.streak.before.succeeded;
         let length = self.streak.length;
@@ -333,6 +334,7 @@ mod tests {
 
     #[test]
     fn failure_streak_is_compared_with_the_failure_rate_elsewhere() {
+        // The arguments are the streak's length, then the failures and successes elsewhere.
         assert!(is_unlikely(5, 0, 40), "no task fails on other children");
         assert!(!is_unlikely(4, 0, 20), "four failures may be a coincidence");
         assert!(

@@ -7,7 +7,8 @@
 //! child would start it (see `free_shapes`), and then goes to that target. A recall is only a
 //! request, and the child returns only tasks that have not started.
 //!
-//! A class is a queue of tasks with equal requirements.
+//! A child is a worker or foreman. A class is a queue of tasks with equal requirements. A
+//! prefetched task was sent to a busy child in advance, and waits there for a slot.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -54,8 +55,10 @@ impl Scheduler {
             }
             let child = self.children.get(holder);
             let (id, is_worker) = (child.id, child.kind == ChildKind::Worker);
-            // If a foreman sends no reports, most tasks recalled from it are already running and
-            // will not need a slot. Save the targets, to restore them afterwards.
+            // Each task recalled from a foreman claims a free slot in `targets`. But a foreman that
+            // sends no reports is asked blindly, and most of those tasks are already running and
+            // will not come back. Save `targets` and restore it afterwards, so that the slots
+            // remain available for the next child's tasks.
             let saved_targets = (!is_worker && child.report.is_none()).then(|| targets.clone());
             for task in self.candidates_for_recall(holder) {
                 let (key, class) = (self.tasks.get(task).key, self.tasks.get(task).class);
@@ -165,7 +168,8 @@ impl Scheduler {
             .is_some_and(|recalled| recalled.returned_at.is_some())
     }
 
-    /// Returns the child for which a task has just been recalled, if the task would still start there.
+    /// Returns the target of a task that was just returned after a recall, if the task would still
+    /// start there.
     pub(super) fn recall_target(&mut self, class: u32, task: u32) -> Option<(u32, SlotKind)> {
         let recalled = self.recalled.get(&self.tasks.get(task).key)?;
         let child = self.children.find(recalled.target)?;

@@ -5,11 +5,11 @@
 //! reservation, further narrow tasks would take each core that becomes free, and the wide task
 //! would never start.
 //!
-//! A class is a queue of tasks with equal requirements, and it is blocked if it found no slot. A
-//! blocked class reserves one worker for each of its tasks that a later task would otherwise
-//! overtake. It prefers the workers that will have enough free resources first. A later task may
-//! still start on a reserved worker (backfill) if it will finish in time, or if it fits alongside
-//! the wide task.
+//! A class is a queue of tasks with equal requirements, and it is blocked if it found no slot. If
+//! three of a blocked class's tasks are ahead of the task that is about to start, the class
+//! reserves up to three workers. It prefers the workers with the earliest opening, the predicted
+//! time at which enough resources are free. In the gap until then, a later task may still start on
+//! a reserved worker (backfill) if it will finish in time, or if it fits alongside the wide task.
 //!
 //! A worker is reserved only when a later task is about to start there, so busy workers cost
 //! nothing. A foreman makes its own reservations. A wide task is therefore sent to a foreman even
@@ -52,8 +52,9 @@ struct Opening {
 }
 
 impl Reservations {
-    /// Records that a task of `class` is leased to `child`. This ends one reservation of the class,
-    /// and invalidates any forecast for the child.
+    /// Records that a task of `class` is leased to `child` (a worker or foreman). The class now
+    /// needs one reservation less. Any reservation of the child ends too, because its predicted
+    /// opening is out of date.
     pub fn note_lease(&mut self, class: u32, child: u32) {
         if self.by_worker.is_empty() {
             return;
@@ -208,9 +209,10 @@ impl Scheduler {
         true
     }
 
-    /// Makes room for the first blocked class. A child with prefetched tasks refills every slot as
-    /// soon as it is free, so the blocked class would never start there. A worker is therefore
-    /// reserved and its prefetched tasks are recalled. A foreman gets a hand-over.
+    /// Makes room for the first blocked class. Prefetched tasks already wait at a child and take
+    /// every slot as soon as it is free, so the blocked class would never start there. If the child
+    /// is a worker, it is therefore reserved and asked to return those tasks. A foreman gets a
+    /// hand-over.
     pub(super) fn displace_prefetched(&mut self) {
         let Some(&class) = self.pass.blocked.first() else {
             return;
@@ -349,9 +351,11 @@ impl Scheduler {
         true
     }
 
-    /// Returns whether a site has a worker left to reserve for `class`. Each comparable class that
-    /// already waits at the site is assumed to need one worker. Without a worker, the task would
-    /// only wait at the site, and might later have to move again with its inputs.
+    /// Returns whether a site has a worker left to reserve for `class`. If not, the task would only
+    /// wait at the site, and might later have to move again with its inputs.
+    ///
+    /// Other classes that already wait at the site are assumed to need one worker each, if they
+    /// hold similar tasks of the same submitter and have at least the same priority.
     fn has_worker_to_reserve(&self, class: u32, foreman: u32) -> bool {
         let (site, entry) = (self.children.get(foreman), self.classes.get(class));
         let is_ahead = |number: u32| {

@@ -27,8 +27,8 @@ pub(in crate::scheduler) struct CpuSpeed {
 }
 
 impl CpuSpeed {
-    /// Returns the slowdown for a task category with `compared_runs` samples at this site, or 0 if
-    /// the evidence is too thin.
+    /// Returns the slowdown for one category (kind of task), or 0 if there are too few samples.
+    /// `compared_runs` says how many of the category's runs here were compared with another site.
     pub(super) fn slowdown(&self, compared_runs: u8) -> i64 {
         if compared_runs > 1 || self.run_time_ratio.count >= GENERAL_SAMPLES_MIN {
             self.slowdown
@@ -37,13 +37,13 @@ impl CpuSpeed {
         }
     }
 
-    /// Adds a run of length `wall`, compared with the `reference` run times at another site.
+    /// Compares a run time at this site with the `reference` run times at another site.
     /// `other_mean` is the mean of that site's own `run_time_ratio`.
     pub(super) fn add(&mut self, wall: Span, reference: LogMean, other_mean: i64) {
         self.run_time_ratio.add(log_of(wall.0) - reference.mean);
         let ratio = self.run_time_ratio;
-        // Subtract the other site's apparent slowdown, because every site seems slow while tasks
-        // are getting longer.
+        // If tasks are getting longer, each new run exceeds the earlier runs elsewhere, so every
+        // site seems slow. Subtracting the other site's apparent slowdown cancels this effect.
         let slowdown = ratio.mean - other_mean.max(0);
         let standard_error = (ratio.variance.max(reference.variance).max(0)
             / ratio.count.min(reference.count))
@@ -101,6 +101,7 @@ const SKIPPED_TURNAROUNDS_MAX: u64 = 4;
 mod tests {
     use super::*;
 
+    /// A site with 2-core workers that twice took 8 s for a task that takes 1 s elsewhere.
     fn slow_site() -> CpuSpeed {
         let (mut speed, mut reference) = (CpuSpeed::default(), LogMean::default());
         speed.note_workers(&[(Resources::cores(2), 1)]);
@@ -114,10 +115,11 @@ mod tests {
     #[test]
     fn slowdown_expires_at_the_next_batch_after_one_skipped_turnaround() {
         let mut speed = slow_site();
+        // A category with no runs here is unaffected. With two runs, it is 2^3 = 8 times slower.
         assert_eq!((speed.slowdown(0), speed.slowdown(2)), (0, 3 * DOUBLING));
         let at = |second| Time(0) + Span::secs(second);
-        // A batch of six tasks arrives every 6 s. The first batch after the 8 s turnaround arrives
-        // at 12 s.
+        // A batch of six tasks arrives every 6 s, so the queue lengths are 6, 5, ..., 1, 6, 5, ...
+        // The first batch after the 8 s turnaround arrives at 12 s.
         let expiry = (0..60).find(|second| {
             speed.record_skip(at(*second), at(second + 1), Span::secs(8), 6 - second % 6);
             speed.slowdown(2) == 0

@@ -27,12 +27,13 @@ impl LinkRate {
     }
 
     pub fn finish(&mut self, now: Time, bytes: u64) {
-        // Decay the sums in proportion to the busy time instead of once per transfer. When
-        // concurrent transfers end together, the first call here gets all the busy time and the
-        // other calls get almost none.
+        // Old measurements fade with the link's busy time, not with the number of transfers. For
+        // example, ten transfers that end together fade them only once, because the first call gets
+        // all the busy time and the other nine get almost none.
         let busy = self.busy_time(now).0;
-        // Shrink a sum by the ratio of the new busy time to the recorded busy time, but by at most
-        // a quarter.
+        // `finished.1` is the busy time recorded so far. If that is 100 s and this transfer adds 10
+        // s, the recorded bytes and time both shrink by a tenth. They never shrink by more than a
+        // quarter.
         let decay = |sum: u64| sum - scale(sum, busy, self.finished.1.0).min(sum / 4);
         self.finished = (
             decay(self.finished.0).saturating_add(bytes),
@@ -82,8 +83,8 @@ impl LinkRate {
             .0
             .saturating_add(self.pending_bytes)
             .max(file_bytes);
-        // The link has not delivered `unfinished_bytes` within `unfinished_time`, so it cannot be
-        // faster than that rate.
+        // If 1 GB is still not delivered after 10 s, the link is no faster than 0.1 GB/s, whatever
+        // was measured earlier.
         let lower_bound = Span(scale(unfinished_time.0, bytes, unfinished_bytes));
         self.time_at_measured_rate(bytes, file_bytes)
             .max(lower_bound)
