@@ -2,7 +2,8 @@
 //!
 //! A task has a number, which this queue assigns, and an id, which the master assigns. A task may
 //! also have a key, by which a restarted script finds the task instead of running it again. An
-//! "earlier process" is a previous run of the script.
+//! "earlier process" is a previous run of the script. A "call" is a task that runs a Python
+//! function.
 
 use std::path::PathBuf;
 use std::sync::mpsc::RecvTimeoutError;
@@ -332,5 +333,5 @@ pub fn parse_seconds(seconds: f64) -> PyResult<Duration> {
 
 /// The client type shown on status pages.
 const CLIENT_TYPE: &str = "python";
-/// Interval at which a waiting call checks for Ctrl-C; short enough to seem immediate.
+/// How often `request` checks for Ctrl-C while it waits; short enough to seem immediate.
 const SIGNAL_INTERVAL: Duration = Duration::from_millis(20);

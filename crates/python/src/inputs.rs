@@ -83,8 +83,9 @@ pub fn parse_dependency((number, is_id, option, (output, name)): Awaited) -> PyR
             )));
         }
     };
-    // A dependency normally covers the queue's task numbers `first..=last`. As a special case,
-    // `first == 0` means that `last` is a task id at the master.
+    // A `Dependency` waits for the tasks with the numbers `first..=last` in this queue, so task
+    // number 7 is `(7, 7)`. A `first` of 0 marks `last` as an id at the master, so id 7 is `(0,
+    // 7)`.
     let (first, last) = (TaskId(if is_id { 0 } else { number }), TaskId(number));
     Ok(Dependency { first, last, kind })
 }

@@ -32,10 +32,10 @@ pub struct MapFiles {
     directory: Option<String>,
     /// The detected files that all tasks share. Set when the first task is added.
     shared: Vec<NamedFile>,
-    /// For each task, the local paths and sandbox names of the inputs that are specific to that
-    /// task.
+    /// Each task's own inputs, listed under both their local paths and their names in the sandbox.
     sent: Vec<SentFiles>,
-    /// The paths and arguments of the first tasks, used to search for related files.
+    /// The paths and arguments of the first few tasks. They are used to warn about related files
+    /// that are not uploaded, such as the index `ref.fa.fai` next to the input `ref.fa`.
     sample: Vec<Vec<String>>,
     notes: RunNotes,
 }

@@ -39,17 +39,22 @@ pub struct MapRecord {
 #[pyo3(from_item_all)]
 struct Description<'py> {
     command: Vec<PathBuf>,
+    // Whether `command` is a shell command.
     is_line: bool,
+    // With the parameter name `t` and the format `t:.2f`, a row could be `["0.5", "0.50"]`.
     names: Vec<String>,
     formats: Vec<String>,
     rows: Vec<Vec<String>>,
     settings: Vec<Setting<'py>>,
     has_generated_dir: bool,
     renamed_outputs: Vec<(PathBuf, PathBuf)>,
+    // A digest of the inputs that are not local files.
     other_inputs: String,
     is_repeatable: bool,
     resume: Option<String>,
+    // For each task, the highest run number among the tasks that it depends on.
     predecessor_runs: Vec<u64>,
+    // The command digests of the runs that this map depends on.
     earlier_commands: Vec<u64>,
 }
 

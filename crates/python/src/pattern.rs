@@ -14,6 +14,7 @@ use crate::errors::value_error;
 #[pyclass(frozen, module = "muster._core")]
 #[derive(Debug)]
 pub struct Pattern {
+    /// The parameters that placeholders may name. The frontend calls them columns.
     sources: ArgumentSources,
     pub command: CommandPattern,
     is_line: bool,

@@ -1,5 +1,6 @@
 //! Python bindings for the `work_queue` compatibility package. They only convert values; see
-//! `muster_frontend::work_queue` for what each call does.
+//! `muster_frontend::work_queue` (imported as `rules`) for what each call does. "Manager" is Work
+//! Queue's name for a master.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -50,7 +50,7 @@ pub struct History {
     next_task: u64,
     /// Total number of attempts of the tasks that have ended.
     pub attempts: u64,
-    /// Attempts that were followed by another attempt, by reason.
+    /// The number of attempts that were followed by another attempt, by cause.
     pub repeated: BTreeMap<String, u64>,
     /// The total core time in seconds, counting only the last attempt of each ended task.
     pub core_s: f64,
@@ -60,7 +60,7 @@ pub struct History {
     pub load: LoadHistory,
     /// The available slots over time.
     pub slots: Slots,
-    /// The workers of each pool over time.
+    /// The size of each pool (a group of workers that a foreman starts) over time.
     pub pools: PoolSizes,
     pub sites: BTreeMap<String, TaskStats>,
     pub people: people::People,
@@ -89,7 +89,8 @@ pub struct TaskStats {
     pub input_bytes: u64,
     /// The total output size.
     pub output_bytes: u64,
-    /// The straggler threshold of the latest task, as a percentage of the mean run time.
+    /// The run time at which a task is aborted as a straggler, as a percentage of the mean run
+    /// time. Taken from the task that ended last.
     pub fast_abort_percent: Option<u32>,
     /// The hosts that ran the tasks, up to `HOSTS_MAX`.
     pub hosts: BTreeSet<String>,
@@ -143,8 +144,9 @@ impl History {
             }
             Event::TasksRetried { tasks, retried_ms } => {
                 self.failures.add_retries(tasks);
-                // Each pair is (failed task, retry). A retry with an ID below `next_task` was
-                // resubmitted by a client, so its submit event has already counted it.
+                // Each pair is (failed task, the new task that retries it). If a client submitted
+                // the new task, a `TasksSubmitted` event has already counted it and moved
+                // `next_task` past its ID. Count only the other new tasks here.
                 let new_retries = tasks.iter().filter(|(_, new)| new.0 >= self.next_task);
                 for (failed, new) in new_retries.clone() {
                     self.people.add_retry(*failed, *new);
@@ -304,8 +306,9 @@ impl History {
                  counts and tables do not."
             ));
         }
-        // The number of open tasks comes from the last load sample. Mention any remaining tasks, so
-        // that the numbers on the page add up to the submitted total.
+        // `open`, the number of unfinished tasks, comes from the last sample and may be out of
+        // date. Mention any remaining tasks, so that the numbers on the page add up to the
+        // submitted total.
         let accounted = self.ended().saturating_add(open).saturating_add(dropped);
         if open > 0 && self.submitted > accounted {
             let others = counted(self.submitted - accounted, "other task");

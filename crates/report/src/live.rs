@@ -1,8 +1,11 @@
 //! Presents a running project and its federation as pages, tables and metrics.
 //!
 //! The data comes from two kinds of reply from the master: the overview, which is polled often, and
-//! the more expensive full status, which also covers the sites. A submit is a group of tasks that
-//! were submitted together. A task is open until it has an outcome.
+//! the more expensive full status, which also covers the sites. Both carry notes, which are
+//! messages for the user, for example about why tasks wait.
+//!
+//! A submit is a group of tasks that were submitted together. A task is open until it has an
+//! outcome.
 
 pub mod federation;
 pub mod metrics;
@@ -33,7 +36,8 @@ pub struct LiveProject {
     pub overview: Overview,
     /// The latest full status, which is polled less often.
     pub status: StatusReply,
-    /// The master's load history, extended with samples from later overviews.
+    /// Load samples, which are the task counts at points in time. They start with the master's own
+    /// samples, and later overviews add more.
     pub history: LoadHistory,
     /// The largest groups of similar failures, each with its size and first task.
     pub failures: Vec<(u64, TaskRecord)>,

@@ -101,12 +101,15 @@ mod tests {
             ));
         }
         let trace: Value = serde_json::from_str(&timeline.to_json()).expect("JSON");
+        // Event 0 names the worker. Event 2 is the run that was reported at 9 s. It ended at 3 s
+        // like the other run, so both start at 0.
         assert_eq!(trace["traceEvents"][2]["ts"], json!(0));
     }
 
     #[test]
     fn concurrent_runs_get_separate_rows() {
         let mut timeline = Timeline::default();
+        // Each task runs for 2 s, so only tasks 1 and 2 overlap.
         for (task, ended_ms) in [(1, 3_000), (2, 3_500), (3, 6_000)] {
             timeline.add_line(&format!(
                 r#"{{"event":"task_ended","task":{task},"state":"done","site":"a","host":"w","ended_ms":{ended_ms},"wall":2000000}}"#

@@ -117,8 +117,11 @@ fn trace_back(
     }
 }
 
-/// Returns where an overlap may end, as the inclusive ranges `[[j_min, j_max], [i_min, i_max]]`.
-/// The first range lies in the last column, and the second in the last row.
+/// Returns the cells in which an overlap may end. An overlap extends to the end of one of the
+/// reads, so it ends in the last column or the last row.
+///
+/// The result holds two inclusive ranges: `[j_min, j_max]` in the last column, and `[i_min, i_max]`
+/// in the last row.
 fn end_ranges(method: Method, [width, height]: [usize; 2]) -> [[usize; 2]; 2] {
     match method {
         Method::Parts => [[0, height], [0, width]],

@@ -1,9 +1,9 @@
 //! Finds pairs of reads (sequenced DNA fragments) that may overlap. The results match the original
 //! SAND genome assembly tools.
 //!
-//! A k-mer, also called a piece, is a run of k bases. A minimizer is the smallest k-mer in a window
-//! of consecutive k-mers. Reads that overlap share minimizers. A k-mer and its reverse complement
-//! are treated as equal.
+//! A k-mer is a run of k bases. A minimizer is the smallest k-mer in a window of consecutive
+//! k-mers. Reads that overlap share minimizers. A k-mer and its reverse complement (the same DNA,
+//! read from the opposite strand) are treated as equal.
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
@@ -49,8 +49,8 @@ struct Minimizer {
 }
 
 impl KmerSettings {
-    /// Reads k-mers that must not be used as minimizers, from `>COUNT PIECE` lines as `meryl`
-    /// writes them.
+    /// Reads k-mers that must not be used as minimizers, from `>COUNT KMER` lines as the k-mer
+    /// counter `meryl` writes them.
     ///
     /// # Errors
     /// Fails if the input cannot be read.
@@ -92,7 +92,8 @@ impl KmerSettings {
         (kmer ^ ODD_BASES) & self.mask()
     }
 
-    /// Returns the canonical k-mer, and whether it is the reverse complement.
+    /// Returns whichever of a k-mer and its reverse complement sorts first, and `true` if that is
+    /// the reverse complement.
     fn canonical(&self, kmer: u64, complement: u64) -> (u64, bool) {
         if self.sort_key(kmer) < self.sort_key(complement) {
             (kmer, false)
@@ -151,8 +152,8 @@ impl KmerSettings {
                 // The previous minimizer is still in the window.
                 Some((_, previous)) if evicted != Some(previous.start as usize) => {}
                 Some(_) | None => {
-                    // Equal values are the same k-mer. Ties between positions are broken as in
-                    // SAND.
+                    // Search the whole window. If the smallest k-mer occurs twice, choose the lower
+                    // position modulo the window size, as SAND does.
                     let slot = |entry: &&(u64, Minimizer)| entry.1.start as usize % self.window;
                     let next = window.iter().min_by_key(|entry| (entry.0, slot(entry)));
                     smallest = next.copied();
@@ -163,8 +164,9 @@ impl KmerSettings {
     }
 }
 
-/// Returns the bases from which SAND builds k-mers. SAND packs eight bases into a word and shifts a
-/// partial last word left, which this reproduces.
+/// Returns the bases from which SAND builds k-mers. This reproduces a quirk: SAND packs eight bases
+/// into a word, and shifts an incomplete last word left by the number of missing bases. So a last
+/// word `a b c d e f` becomes `c d e f 0 0`.
 fn kmer_bases(bases: &[u8]) -> impl Iterator<Item = u64> {
     let (full, rest) = bases.split_at(bases.len() / 8 * 8);
     let shifted = rest.iter().skip(8 - rest.len()).copied();

@@ -85,6 +85,7 @@ pub fn run(
     if has_brackets {
         output.write_all(b"[\n").map_err(ReadsError::from)?;
     }
+    // The inner loop ends at the `>>` line that closes a group.
     while let Some(first) = read_packed(input)? {
         while let Some(second) = read_packed(input)? {
             align(&mut aligner, &first, second, output, options)?;
@@ -113,6 +114,7 @@ fn align(
         second.bases.reverse();
         second.bases.iter_mut().for_each(|base| *base = 3 - *base);
     }
+    // In titles, "sw" stands for Smith-Waterman and "ps" for prefix-suffix.
     let (method, name) = match (options.kind, shared_kmer) {
         (Kind::Parts, _) => (Method::Parts, "sw"),
         (Kind::Ends, _) => {
@@ -166,6 +168,7 @@ mod tests {
         let first = read_fasta(&mut fasta).unwrap().unwrap();
         write_packed(&mut list, &first, Some(b"")).unwrap();
         let second = read_fasta(&mut fasta).unwrap().unwrap();
+        // Same direction (1); the shared GGCAACGT starts at 8 in read one and at 0 in read two.
         write_packed(&mut list, &second, Some(b"1\t8\t0")).unwrap();
         let mut output = Vec::new();
         let options = KernelOptions {

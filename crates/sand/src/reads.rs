@@ -254,6 +254,7 @@ mod tests {
         let reads = parse_fasta(">a x\nGCCCCCCCTCCCC").unwrap();
         let mut packed = Vec::new();
         write_packed(&mut packed, &reads[0], None).unwrap();
+        // 13 bases in 4 bytes. C is 0, so GCCCCCCC (G = 3) is 0xc000 and TCCCC (T = 2) is 0x8000.
         assert_eq!(packed, b">a 13 4 x\n\x00\xc0\x00\x80\n");
         let read = read_packed(&mut &packed[..]).unwrap();
         assert_eq!(read.as_ref(), reads.first());

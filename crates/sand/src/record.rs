@@ -6,9 +6,10 @@ use std::io::{self, Write};
 use crate::align::{Alignment, AlignmentStep, ScoreMatrix};
 use crate::reads::LETTERS;
 
-/// Returns `(a_hang, b_hang, is_contained)`. In Celera's terms, the a-hang is how far one read
-/// extends past the other at the start, and the b-hang is the same at the end. `is_contained` is
-/// true if one read lies entirely within the other.
+/// Returns `(a_hang, b_hang, is_contained)`. In Celera's terms, the a-hang is how much later the
+/// second read starts than the first, and the b-hang is how much later it ends. For example, reads
+/// that cover the bases 0..16 and 8..20 have the hangs 8 and 4. `is_contained` is true if one read
+/// lies entirely within the other.
 fn overhangs(alignment: &Alignment) -> (i32, i32, bool) {
     let ([first_start, second_start], [first_end, second_end]) = (alignment.starts, alignment.ends);
     // The number of bases in each read after the aligned region.
@@ -36,6 +37,10 @@ fn overhangs(alignment: &Alignment) -> (i32, i32, bool) {
 }
 
 /// Writes an overlap as a Celera 5 `OVL` message.
+///
+/// `afr` and `bfr` name the two reads. The orientation `ori` is `N` (normal) or `I` (the second
+/// read is reversed). The overlap type `olt` is `C` (contained) or `D` (dovetail: the ends
+/// overlap).
 pub fn write_message(
     output: &mut impl Write,
     alignment: &Alignment,

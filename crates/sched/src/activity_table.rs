@@ -26,8 +26,8 @@ pub struct ActivityTable {
     /// under its site.
     foreman: Option<Peer>,
     children: BTreeMap<LinkId, ChildActivity>,
-    /// The site name and the paused worker pools, keyed by the link of the process that manages the
-    /// pools.
+    /// `(site name, names of the paused pools)`, by the link that reported them. A pool starts
+    /// workers as batch jobs or over ssh.
     paused_pools: BTreeMap<LinkId, (String, Vec<String>)>,
 }
 
@@ -73,7 +73,8 @@ impl ActivityTable {
         self.paused_pools.remove(&link);
     }
 
-    /// Records a child's host, wire version and resources from its offer.
+    /// Records a child's host, wire version and resources from its offer, the message in which it
+    /// says what it can run. A child that offers nothing is draining.
     pub fn set_offer(&mut self, link: LinkId, offer: &Offer) {
         if let Some(child) = self.children.get_mut(&link) {
             child.host.clone_from(&offer.host);
@@ -277,8 +278,8 @@ impl ActivityTable {
         }
     }
 
-    /// Returns a site's summary, and creates the summary if necessary. At a foreman, any other site
-    /// starts out as a child of the foreman's own site.
+    /// Returns a site's summary, and creates the summary if necessary. At a foreman, the
+    /// `parent_site` of every other site defaults to the foreman's own site.
     fn site_summary<'a, 'b>(
         &self,
         sites: &'b mut BTreeMap<&'a str, SiteActivity>,
@@ -371,8 +372,8 @@ fn add_estimate(site: &mut SiteActivity, child: &ChildActivity, sched: &Schedule
         let cores_milli = u64::from(sched.slot_count(child.child)) * 1_000;
         site.cores_milli = site.cores_milli.saturating_add(cores_milli);
     }
-    // Flag an estimate only if the child has leases, because a newly connected child has no report
-    // yet either.
+    // A child that has just connected has no report yet either. It has no leases, so it does not
+    // cause the site's numbers to be marked as estimates.
     site.is_estimate |= sched.lease_count(child.child) > 0;
     add_worker(site, &child.estimate(sched));
 }

@@ -6,9 +6,9 @@
 //! order as space becomes available.
 //!
 //! Both workers and foremen use this module. The disk's size does not tell how much fits, because
-//! other processes write to the disk too. The space limit is therefore learned. When the disk fills
-//! up, [`Admission::limit`] sets the limit to the total size of the files that admitted tasks need.
-//! [`Admission::raise_limit`] then raises the limit each time a file is stored.
+//! other processes write to the disk too, so the limit is learned. For example, if the admitted
+//! tasks need 10 GB of files when the disk fills up, [`Admission::limit`] sets the limit to 10 GB.
+//! If a 1 GB file is then stored successfully, [`Admission::raise_limit`] raises it to 11 GB.
 
 use std::collections::BTreeSet;
 
@@ -16,8 +16,7 @@ use std::collections::BTreeSet;
 /// order.
 #[derive(Debug)]
 pub struct Admission<K> {
-    /// The limit on the total size of needed files. A task may exceed the limit only if no other
-    /// file is needed.
+    /// The limit on the total size of the files that admitted tasks need.
     bytes_max: u64,
     parked: BTreeSet<K>,
 }
@@ -73,8 +72,8 @@ impl<K: Copy + Ord> Admission<K> {
     /// Returns whether a task that must fetch `missing_bytes` fits in addition to the `needed_bytes` that
     /// admitted tasks use.
     pub fn has_space(&self, needed_bytes: u64, missing_bytes: u64) -> bool {
-        // If no file is needed, waiting would free no space, so admit the task to find out whether
-        // it fits.
+        // If no other task needs a file, waiting would free no space. So admit this task even
+        // beyond the limit, to find out whether it fits.
         needed_bytes == 0 || needed_bytes.saturating_add(missing_bytes) <= self.bytes_max
     }
 }

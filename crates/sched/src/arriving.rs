@@ -1,10 +1,10 @@
-//! Downloads a result's output files from a child (worker or foreman). The parent acknowledges the
+//! Fetches a result's output files from a child (worker or foreman). The parent acknowledges the
 //! result only once it has all of them.
 //!
-//! On a full disk, several results may each hold some of their files, so that none can complete. To
-//! avoid this deadlock (guarantee X11), one result continues and the others are deferred: the
-//! parent discards their downloaded files, and the children keep the results. Deferred results are
-//! resumed in groups that double in size.
+//! A full disk must not cause a deadlock (guarantee X11). Suppose that the disk has space for two
+//! files, and two results have each fetched one of their two files: neither can complete. So one
+//! result continues and the others are deferred: the parent deletes their fetched files, and the
+//! children keep the results. Deferred results then resume in groups of 2, 4, 8 and so on.
 
 use std::collections::VecDeque;
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,13 +37,14 @@ pub struct ArrivingResult {
     pub missing: BTreeSet<Digest>,
 }
 
-/// The downloads of result files that are in progress. `K` identifies a result.
+/// The fetches of result files that are in progress. `K` identifies a result.
 #[derive(Debug)]
 pub struct ResultFetches<K> {
     fetches: BTreeMap<(LinkId, Digest), ResultFetch<K>>,
     /// Results that were deferred for lack of space, in the order in which they resume.
     deferred: VecDeque<K>,
-    /// The results whose fetches must finish before more deferred results are resumed.
+    /// The group of results that was last allowed to continue. The next group of deferred results
+    /// resumes when this group has fetched its files.
     admitted: BTreeSet<K>,
     /// The fetches that found the disk full on their last attempt. Kept as a separate set because
     /// every event loop iteration queries it.
@@ -58,7 +59,8 @@ struct ResultFetch<K> {
 
     /// How often the fetch has found the disk full since results were last deferred.
     disk_full_count: u8,
-    /// Whether the file is wanted even if no result waits for it.
+    /// Whether `start` was called without a result, so that the file is wanted even if `waiting` is
+    /// empty.
     is_requested: bool,
     /// The results that wait for the file.
     waiting: BTreeSet<K>,
@@ -187,8 +189,8 @@ impl<K: Ord + Copy> ResultFetches<K> {
     /// Defers all results except the one with the fewest missing bytes, and returns the deferred
     /// results.
     ///
-    /// If only one result was being fetched, that result may never fit. It is then deferred too,
-    /// provided that an earlier deferred result can take its place.
+    /// The exception is a result that was fetched alone and still found the disk full. It may never
+    /// fit, so if other results are already deferred, it goes to the back of their queue.
     pub fn defer(&mut self) -> Vec<K> {
         let mut missing_bytes: BTreeMap<K, u64> = BTreeMap::new();
         for fetch in self.fetches.values() {

@@ -1,5 +1,7 @@
-//! Sends leased tasks to a child (worker or foreman): first any task templates that are new to its
-//! link, and then the tasks, split into frames.
+//! Sends leased tasks to a child (worker or foreman), split into frames.
+//!
+//! Each task refers to a template, which holds the settings that many tasks share. A template is
+//! sent once per link, before the first task that uses it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,12 +19,12 @@ use crate::{ChildId, ChildRegistry, send_after};
 pub struct Assignment {
     /// The master that owns the tasks.
     pub master: MasterId,
-    /// The master's epoch.
+    /// The master's epoch, a number that grows with each restart of the master.
     pub epoch: Epoch,
     /// The attempts to send, in order.
     pub tasks: Vec<Assigned>,
-    /// The subset of `tasks` that only a scarce kind of worker can run. Set only if the child is a
-    /// foreman.
+    /// The subset of `tasks` that needs a kind of worker that is scarce across all sites. Set only
+    /// if the child is a foreman, which cannot tell this from its own workers.
     pub scarce: BTreeSet<TaskId>,
     /// The resources that each person uses at other sites, if the child is a foreman.
     pub usage_elsewhere: Vec<(String, Resources)>,
@@ -39,7 +41,8 @@ impl ChildRegistry {
         child: ChildId,
         is_recorded: impl Fn(&Peer) -> bool,
     ) -> Option<Peer> {
-        // A child that has received templates has received tasks, so it is already recorded.
+        // Templates are only sent with tasks. So a child that has templates has received a task
+        // before, and was recorded then.
         if self.has_templates(child) {
             return None;
         }

@@ -171,6 +171,7 @@ mod tests {
                 from_source += 1;
                 continue;
             };
+            // "w12" is worker 12.
             let other: usize = first.name[1..].parse().expect("a number");
             assert!(
                 other < number,
@@ -182,6 +183,7 @@ mod tests {
         }
         assert_eq!(from_source, ROOTS);
         assert_eq!(served.iter().max(), Some(&BRANCHES));
+        // `hops` does not count the first hop, from the source.
         assert_eq!(hops.iter().max(), Some(&8));
     }
 
@@ -223,7 +225,8 @@ mod tests {
             let peers = trees.join(FILE_DIGEST, &worker(number), address, is_connected);
             names(&peers).join(" ")
         };
-        // Worker 99 does not exist, so passing 99 means that no worker has departed.
+        // The arguments are the requesting worker, its address, and the worker that has departed
+        // (99 for none). The chains are w1 -> w5 -> w13 and w0 -> w2 -> w6.
         assert_eq!(peers_for(13, address(13), 99), "w5 w1");
         assert_eq!(peers_for(13, address(13), 5), "w1");
         assert_eq!(peers_for(6, address(6), 99), "w0", "w2 has port 0");

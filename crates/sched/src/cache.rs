@@ -22,8 +22,9 @@ use muster_proto::wire::{CacheStatus, FileStatistics};
 use muster_proto::{Digest, LinkId, TaskKey};
 use muster_proto::{Time, space::DiskSpace};
 
-/// Returns the distinct input files of a task. A file with several names is listed under its first
-/// name.
+/// Returns the distinct input files of a task, both from its `template` (the settings that it
+/// shares with other tasks) and from its own `body`. A file with several names is listed under its
+/// first name.
 pub fn inputs<'a>(template: &'a Template, body: &'a TaskBody) -> BTreeMap<Digest, &'a InputFile> {
     let mut files = BTreeMap::new();
     let mut add = |input: &'a InputFile| {
@@ -45,7 +46,8 @@ pub fn input_bytes(template: &Template, body: &TaskBody) -> u64 {
 /// The maximum number of attempts to fetch a file before its tasks are told that it is unavailable.
 const FETCH_ATTEMPTS_MAX: u8 = 3;
 
-/// The `last_used` value of an obsolete file, which sorts first and is evicted immediately.
+/// The `last_used` value of an obsolete file, which is a file that no later task reads. The value
+/// sorts first in `idle`, and the file is evicted immediately.
 const OBSOLETE: u64 = 0;
 
 /// The index of one content store.
@@ -55,8 +57,8 @@ pub struct Cache {
     /// The stored files that are neither pinned nor retained, as `(last_used, digest)`. The least
     /// recently used file comes first.
     idle: BTreeSet<(u64, Digest)>,
-    /// The number of masters that retain each file, and the file's size. An entry is kept even
-    /// while the file is missing.
+    /// For each retained file: `(number of masters that retain it, size in bytes)`. An entry is
+    /// kept even while the file is missing.
     retentions: BTreeMap<Digest, (u32, u64)>,
     retained_bytes: u64,
     /// Files that tasks have requested, and that have not arrived.
@@ -67,7 +69,7 @@ pub struct Cache {
     limit: limit::CacheLimit,
     /// A logical clock that provides the `last_used` values.
     clock: u64,
-    /// Event counters. The statistics of stored files are computed on request.
+    /// Counters of requests, hits, fetches and evictions. `status` fills in the other fields.
     counts: CacheStatus,
 }
 
@@ -383,7 +385,8 @@ impl Cache {
     }
 
     /// Stops the fetches from a lost link. The files wait for [`Cache::reconnect`]. Returns the
-    /// tasks that must wait again because a file has stopped streaming, once for each file.
+    /// tasks that must wait again because a file has stopped streaming. A task with two such files
+    /// is listed twice.
     pub fn disconnect(&mut self, link: LinkId) -> Vec<TaskKey> {
         let (mut waiting_again, mut unneeded) = (Vec::new(), Vec::new());
         for (digest, entry) in &mut self.files {
@@ -416,8 +419,8 @@ impl Cache {
 
     /// Resumes fetching over a new `link`. Returns the files that the caller must fetch.
     ///
-    /// Only files that currently have no source are considered. Such a file is fetched if
-    /// `uses_link` is true for one of the tasks that wait for it.
+    /// A missing file is fetched if no other link is fetching it, and `uses_link` is true for one
+    /// of the tasks that wait for it.
     pub fn reconnect(&mut self, link: LinkId, uses_link: impl Fn(TaskKey) -> bool) -> Vec<FileRef> {
         let mut to_fetch = Vec::new();
         for (digest, entry) in &mut self.files {
@@ -546,8 +549,9 @@ impl Cache {
     fn evict_beyond(&mut self, bytes_max: u64) -> Vec<Digest> {
         self.limit.note_size(self.stored.disk_bytes);
         let mut evicted = Vec::new();
-        // Evict while there are too many bytes, idle files or large files, or while an obsolete
-        // file is left. The `min` is an upper bound on the number of large files that are idle.
+        // Evict while there are too many bytes, too many idle files or too many large idle files,
+        // or while an obsolete file is left. Large idle files have no counter of their own, so the
+        // smaller of the idle count and the large count serves as an estimate.
         while self.stored.disk_bytes > bytes_max
             || self.idle.len() > CACHE_FILES_MAX
             || self.idle.len().min(self.stored.large_files) > CACHE_LARGE_FILES_MAX

@@ -15,8 +15,8 @@
 //! placed on the child until the inventory arrives. The [`Scheduler`] tracks the leases, and this
 //! registry tracks the links.
 //!
-//! A child's offer describes its workers. A task is "leased ahead" if it is sent to a child before
-//! the tasks that it depends on have finished.
+//! A child's offer describes its workers. A template holds the settings that many tasks share, and
+//! is sent once per link.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -60,17 +60,18 @@ struct KnownChild {
     protection: ProtectionCounts,
     /// Whether the child's disk is stalled.
     is_stalled: bool,
-    /// Tasks that the child holds without occupying a slot: tasks leased ahead, and results that
-    /// are still being fetched.
+    /// Tasks that the child holds without occupying a slot: tasks that wait there for their
+    /// dependencies, and finished tasks whose output files are still being fetched.
     slotless_tasks: BTreeSet<TaskKey>,
 }
 
 #[derive(Debug)]
 enum LinkState {
     Disconnected {
-        /// When the next grace period ends.
+        /// When `expire` must next look at this child, because a grace period ends.
         until: Time,
-        /// The leases with an extended grace period, and when each period ends.
+        /// The running tasks that get more than the minimum grace period, and when each task's
+        /// period ends.
         extended_graces: BTreeMap<TaskKey, Time>,
     },
     Connected {
@@ -99,7 +100,7 @@ pub struct ExpiredChild {
     pub child: ChildId,
     /// The child's role, site and name.
     pub peer: Peer,
-    /// The tasks that are given up: leases, leases ahead and arriving results.
+    /// The tasks that are given up, whether or not they occupied a slot.
     pub held: Vec<TaskKey>,
     /// Whether the child has no task left, and was removed from the registry.
     pub is_removed: bool,
@@ -179,8 +180,8 @@ impl ChildRegistry {
         self.inventories.remove(&child);
         let entry = self.children.get_mut(&child)?;
         let (mut until, mut extended_ends) = (now + WORKER_GRACE, BTreeMap::new());
-        // A site keeps working without its link. The more run time a restart would waste, the
-        // longer the task's grace period. See `SiteGrace`.
+        // A site keeps working without its link, and giving up a task wastes the time that it has
+        // run. So a task that has run for longer gets a longer grace period. See `SiteGrace`.
         if entry.peer.role == Role::Foreman {
             let end = |at_stake| now + self.site_grace.of(&entry.peer.site, at_stake);
             until = end(Span::ZERO);
@@ -236,8 +237,8 @@ impl ChildRegistry {
                 entry.workers_with_features.clone_from(&offer.featured);
                 entry.is_stalled = offer.is_stalled;
                 entry.sites.clone_from(&offer.sites);
-                // The missing capability identifies a worker on an earlier release. Count that
-                // worker as unprotected.
+                // Workers of earlier releases count as not hiding keys from tasks. `LEASES_AHEAD`
+                // serves only as a version check here, because those workers lack it.
                 let is_legacy_worker = entry.peer.role == Role::Worker
                     && !offer.capabilities.contains(Capabilities::LEASES_AHEAD);
                 entry.protection = if is_legacy_worker {
@@ -324,8 +325,8 @@ impl ChildRegistry {
 
     /// Records that a child's inventory has arrived, so the child may be given work.
     ///
-    /// `settled` means that the inventory is complete. In that case, returns the lost tasks: the
-    /// tasks that were given to the child but are missing from its inventory.
+    /// If `settled` is set, returns the lost tasks: the tasks that were given to the child but are
+    /// missing from its inventory.
     pub fn finish_inventory(
         &mut self,
         child: ChildId,
@@ -341,7 +342,7 @@ impl ChildRegistry {
             sched.resume(child);
         }
         // A restarted foreman is still waiting for its own workers, which may hold more tasks. Give
-        // it new work, but treat no lease as lost until its inventory is settled.
+        // it new work, but treat no lease as lost until its inventory is complete.
         if !settled {
             if let Some(inventory) = self.inventories.get_mut(&child) {
                 inventory.has_arrived = true;
@@ -365,8 +366,8 @@ impl ChildRegistry {
         missing
     }
 
-    /// Records that `child` holds a task that occupies no slot: a task leased ahead, or a result
-    /// that is being fetched.
+    /// Records that `child` holds a task that occupies no slot, because the task waits for its
+    /// dependencies or its output files are being fetched.
     pub fn hold_without_slot(&mut self, child: ChildId, key: TaskKey) {
         if let Some(entry) = self.children.get_mut(&child) {
             entry.slotless_tasks.insert(key);

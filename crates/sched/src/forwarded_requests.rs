@@ -6,10 +6,11 @@ use std::collections::BTreeMap;
 use muster_proto::LinkId;
 use muster_proto::limits::FORWARDED_REQUESTS_MAX;
 
-/// Where to send a reply: the requester's link, and the requester's own id for the request.
+/// Where to send a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Requester {
     pub link: LinkId,
+    /// The requester's own number for the request. The child sees a different number.
     pub request: u64,
 }
 
@@ -100,6 +101,7 @@ mod tests {
         let mut requests = ForwardedRequests::default();
         requests.add(requester(1, 7), CHILD);
         requests.add(requester(3, 1), CHILD);
+        // The requester on link 3 leaves first, so only the requester on link 1 gets a failure.
         requests.disconnect(LinkId(3));
         requests.disconnect(CHILD);
         assert_eq!(requests.take_failed(), [requester(1, 7)]);

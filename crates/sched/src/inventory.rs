@@ -23,6 +23,7 @@ use muster_proto::{AttemptId, LinkId, MasterId, Peer, Time};
 use crate::ChildRegistry;
 
 /// Resends the results that a parent has not acknowledged, grouped by master and split into frames.
+/// `gate` says what must be on disk before the frames are sent.
 pub fn send_results<'a, E, C>(
     link: LinkId,
     results: impl IntoIterator<Item = (&'a AttemptId, &'a Arc<RunResult>)>,
@@ -59,6 +60,7 @@ pub fn send_inventory<E, C>(
     gate: Gate,
     out: &mut Vec<Output<E, C>>,
 ) {
+    // The entries are small, so pass 0 as their size and split them only by count.
     let mut batches = cut(held, |_| 0);
     // Send a frame even if the inventory is empty, because the parent assigns no tasks until it has
     // one.

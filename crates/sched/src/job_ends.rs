@@ -1,6 +1,6 @@
-//! Determines why a worker's batch job ended, and reports the reason to the masters whose tasks
-//! were interrupted. A master needs the reason to recognise a task that is too long or too large
-//! for any batch job (guarantee S2).
+//! Determines why a worker's batch job ended, and reports the cause to the masters whose tasks were
+//! interrupted. A master needs the cause to recognise a task that is too long or too large for any
+//! batch job (guarantee S2).
 //!
 //! A worker announces its job's time limit in advance, so the cause is obvious if the worker leaves
 //! at that time. Otherwise the cause comes from the worker's pool, which is the component that
@@ -23,7 +23,7 @@ use crate::{ChildId, ChildRegistry, Scheduler};
 pub struct JobEnds {
     /// For each connected worker: when it first offered resources, and its memory in bytes.
     connected_workers: BTreeMap<ChildId, (Time, u64)>,
-    /// Pool workers that have left for a reason that is not known yet, oldest first.
+    /// Pool workers that have left, and whose pool has not reported the cause yet. Oldest first.
     awaiting_cause: VecDeque<DepartedWorker>,
     /// The pools that may request more time or memory for their jobs.
     growable: Vec<GrowablePool>,
@@ -134,13 +134,13 @@ impl JobEnds {
         }
     }
 
-    /// Removes and returns the job ends whose causes are known.
+    /// Removes and returns the reports that are ready to be sent to masters.
     pub fn take_explained(&mut self) -> Vec<JobEnded> {
         std::mem::take(&mut self.ready_reports)
     }
 
-    /// Queues a `JobEnded` frame for each master. If no cause was `reported`, the worker reached
-    /// its announced time limit.
+    /// Queues a `JobEnded` frame for each master. `reported` is `None` if the worker reached its
+    /// announced time limit.
     fn queue_reports(&mut self, departed: &DepartedWorker, reported: Option<JobEndCause>) {
         let cause = reported.unwrap_or(JobEndCause::TimeLimit);
         let pool = pool_of_worker(&departed.name);
@@ -164,7 +164,7 @@ impl JobEnds {
                     master,
                     end: JobEnd {
                         cause,
-                        // Round up to whole seconds, because users see this value.
+                        // Round the microseconds up to whole seconds, because users see this value.
                         time: Span::secs(departed.job_duration.0.div_ceil(1_000_000)),
                         memory_bytes: departed.memory_bytes,
                     },
@@ -187,6 +187,5 @@ fn worker_at(link: LinkId, children: &ChildRegistry) -> Option<(ChildId, &str)> 
 /// A worker that leaves this close to its announced end is assumed to have reached its time limit.
 /// The slack allows for clock drift.
 const END_SLACK: Span = Span::secs(2);
-/// Maximum number of departed workers whose reason is still awaited. Enough for all workers of a
-/// large job.
+/// The maximum length of `awaiting_cause`. Enough for all workers of a large job.
 const UNEXPLAINED_MAX: usize = 1_024;

@@ -5,7 +5,8 @@ use muster_proto::Lsn;
 
 use crate::Gates;
 
-/// The last record that was appended, and the record that task assignments must wait for.
+/// Two log sequence numbers (`Lsn`): the last record that was appended, and the record that must be
+/// durable before more tasks are assigned to children.
 #[derive(Debug)]
 pub struct JournalPosition {
     last: Lsn,
@@ -37,7 +38,7 @@ impl JournalPosition {
         self.last
     }
 
-    /// Holds later assignments back until the last record is durable.
+    /// Makes all later task assignments wait until the record that was just appended is durable.
     pub fn hold_assignments(&mut self) {
         self.assign_after = self.last;
     }

@@ -18,8 +18,10 @@ pub struct Ledger {
     /// The name of the foreman; empty at a master.
     foreman: String,
     pending: BTreeMap<UsageAccount, Usage>,
+    /// When `pending` must be written to the journal.
     due: Option<Time>,
-    /// For each worker pool: its last reported total, and when its running jobs are next charged.
+    /// By pool name: `(the total usage that the pool last reported, when to charge it next)`. A
+    /// pool is a group of workers that run as batch jobs.
     pools: BTreeMap<String, (Usage, Time)>,
 }
 
@@ -57,8 +59,8 @@ impl Ledger {
         self.add(due, self.account_of(entry), entry.usage());
     }
 
-    /// Charges a pool (a group of workers that run as batch jobs) for its jobs. `total` is the
-    /// pool's cumulative usage, so only the increase since the last charge is added.
+    /// Charges a pool for its batch jobs. `total` is cumulative: if it is 10 core hours and 8 are
+    /// already charged, this call charges 2.
     ///
     /// While the total grows, the pool is charged once a minute. When the total stops growing, the
     /// rest is charged immediately. Returns the amount that this call charged, if any.

@@ -1,9 +1,11 @@
-//! Measures how long each task attempt occupies a worker, for usage accounting.
+//! Measures how long each task attempt occupies a worker, for usage accounting. An attempt's "cost"
+//! (`RunCost`) is the cores and GPUs that it occupies, and the person to charge.
 //!
 //! A result states its own run time. An attempt that is evicted, cancelled or lost has no result,
-//! so its time is derived from the worker's activity reports. When a worker disconnects, its
-//! attempts are charged up to that moment. If the worker reconnects, the time that was already
-//! charged is not charged again.
+//! so its time is derived from the activity reports in which a worker lists what it runs.
+//!
+//! No time is charged twice. If a worker disconnects 60 s into an attempt, 60 s are charged. If it
+//! reconnects and finishes the attempt at 100 s, only the other 40 s are charged.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -16,8 +18,8 @@ use muster_proto::{AttemptId, Peer, Span, TaskKey, Time};
 
 /// Tracks the attempts that run on directly connected workers.
 ///
-/// The methods return entries for the site's task log, with the project, site and command left
-/// empty.
+/// Each charge is returned as a `SiteTask`, an entry for the site's task log. Its project, site and
+/// command are left empty.
 #[derive(Debug, Default)]
 pub struct Meter {
     /// The time that it takes to notice that a worker has died.
@@ -33,7 +35,6 @@ pub struct Meter {
 /// The measurements of one attempt on one worker.
 #[derive(Debug)]
 struct MeteredAttempt {
-    /// The cores and GPUs that the attempt occupies, and the person to charge.
     cost: RunCost,
     state: RunState,
     /// The run time at `reported_at`.
@@ -89,8 +90,8 @@ impl Meter {
                     },
                 )
             };
-            // The report continues the previous attempt, unless that attempt has ended or the run
-            // time went backwards. Carry over the time that is already charged.
+            // If the task was running before and its run time has not gone backwards, this is still
+            // the same attempt. Carry over the time that is already charged.
             if let Some(previous) = previous_runs.get(&task.key)
                 && previous.state != RunState::Ended
                 && previous.run_time <= run_time
@@ -103,8 +104,9 @@ impl Meter {
         let mut entries = Vec::new();
         for (key, mut run) in previous_runs {
             entries.extend(run.interrupt(now, ACTIVITY_DELAY, key, worker));
-            // An ended attempt's result may still arrive. Keep the attempt until the next report,
-            // and for as long as the worker lists its cost.
+            // The attempt has ended, but its result may still arrive and must not be charged in
+            // full again. So keep the attempt until the next report, and for as long as it is in
+            // `activity.costs`.
             if std::mem::replace(&mut run.state, RunState::Ended) != RunState::Ended
                 || costs.contains_key(&key)
             {
@@ -118,8 +120,8 @@ impl Meter {
         entries
     }
 
-    /// Charges an attempt that has ended. `lease_cost` is `Some` if the worker holds the task's current
-    /// lease.
+    /// Charges an attempt that has ended. `lease_cost` is the cost to use if no activity report has
+    /// listed the attempt. It is `None` unless the worker holds the task's current lease.
     pub fn note_end(
         &mut self,
         now: Time,
@@ -166,7 +168,7 @@ impl Meter {
             entries.extend(run.interrupt(now, self.link_timeout, *key, worker));
             (run.state, run.reported_at) = (RunState::Disconnected, now);
         }
-        // Forget the workers that have had no running attempt for `RESERVE_LIFETIME`.
+        // Forget a worker once none of its attempts has run for a long time (`RESERVE_LIFETIME`).
         let may_report = |run: &MeteredAttempt| {
             run.state == RunState::Running || now.since(run.reported_at) < RESERVE_LIFETIME
         };
@@ -220,7 +222,8 @@ impl MeteredAttempt {
         }
     }
 
-    /// Charges a running attempt that stopped `delay` ago.
+    /// Charges an attempt that stopped without a result `delay` ago. Returns `None` if the attempt
+    /// was not running.
     fn interrupt(
         &mut self,
         now: Time,

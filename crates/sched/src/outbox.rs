@@ -57,8 +57,8 @@ pub struct Gates {
     /// The record that reports and acknowledgements wait for, so that nothing is acknowledged
     /// before it is durable.
     pub recorded: Lsn,
-    /// The record that assignments wait for. Cancellations and template retirements wait for it
-    /// too, so that they cannot overtake an assignment.
+    /// The record that task assignments wait for. Later messages about those tasks, such as
+    /// cancellations, wait for it too, so that they cannot overtake the assignment.
     pub assigned: Lsn,
 }
 
@@ -128,7 +128,8 @@ impl Outbox {
         attempts.push((attempt.key.task, attempt.attempt_no));
     }
 
-    /// Tells a child that no more tasks refer to a template.
+    /// Tells a child that it can forget a template (settings shared by many tasks), because no task
+    /// refers to it any more.
     pub fn retire_template(&mut self, link: LinkId, master: MasterId, template: TemplateId) {
         self.retired
             .entry((link, master))
@@ -221,6 +222,7 @@ impl Outbox {
         let mut send = |link, frame, lsn| out.push(send_after(lsn, link, frame));
         for ((link, master), attempts) in std::mem::take(&mut self.started) {
             for attempts in cut(attempts, |_| 0) {
+                // `Lsn(0)` waits for no journal record.
                 send(link, Frame::from(Started { master, attempts }), Lsn(0));
             }
         }

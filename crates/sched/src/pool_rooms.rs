@@ -1,8 +1,8 @@
 //! Tracks the spare capacity of the pools that are reachable over each link.
 //!
 //! A pool starts workers as batch jobs or over ssh. Its spare capacity is the number of workers
-//! that it can still start. A "note" explains why a pool starts no workers, either at all or for
-//! certain tasks.
+//! that it can still start. A pool that starts no workers sends a "note" with the reason. If the
+//! note applies only to certain tasks, the pool "refuses" those tasks.
 
 use std::collections::BTreeMap;
 
@@ -37,8 +37,8 @@ impl PoolCapacities {
         }
     }
 
-    /// Returns the notes that are worth reporting. A note about specific tasks is left out if
-    /// another pool has spare capacity and has not refused those tasks.
+    /// Returns the notes that are worth reporting. If pool A refuses some tasks but pool B can
+    /// still start workers for them, the tasks are not stuck, so A's note is left out.
     pub fn notes(&self) -> Vec<PoolNote> {
         let has_no_alternative = |note: &&PoolNote| {
             note.tasks.iter().all(|tasks| {
@@ -122,6 +122,7 @@ mod tests {
 
         capacities.set_notes(LinkId(2), vec![note.clone()]);
 
+        // The pool on link 2 refuses the tasks, but the pool on link 1 can still start a worker.
         assert_eq!(capacities.notes(), []);
         capacities.disconnect(LinkId(1));
         assert_eq!(capacities.notes(), [note]);

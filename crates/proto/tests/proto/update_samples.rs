@@ -12,6 +12,7 @@ pub const LIMIT: FailureLimit = FailureLimit {
     keeps_running: false,
 };
 
+/// Returns the sample frames of the given `kind`.
 pub fn of(kind: FrameKind) -> Vec<Frame> {
     let (master, task) = (MasterId(7), TaskId(300));
     let changes = TaskChanges::of(&Template {
@@ -62,6 +63,7 @@ pub fn of(kind: FrameKind) -> Vec<Frame> {
 
 #[test]
 fn version_12_frames_are_replaced_for_older_peers() {
+    // (a frame added in wire version 12, the frame that an older peer receives instead)
     for (kind, substitute) in [
         (FrameKind::Revise, FrameKind::Recall),
         (FrameKind::UsageRows, FrameKind::Started),

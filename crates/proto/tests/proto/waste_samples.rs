@@ -29,6 +29,7 @@ fn host_and_job_frames_match_golden_files() {
     });
     let mut moved_result = ran(Err(Failure::Exit(127)));
     let run = Arc::make_mut(&mut moved_result);
+    // The task was moved to another host twice, and similar tasks succeed on this host.
     (run.moves, run.kind_works_here) = (2, true);
     let outcomes = outcomes([
         OutcomeKind::GivenUp(Failure::OutlastsJobs(job_end(JobEndCause::TimeLimit))),

@@ -1,5 +1,5 @@
-//! Tests that each `weight` method is an upper bound on the encoded size, so that a batch split by
-//! weight always fits in a frame.
+//! Tests the `weight` methods, which estimate the encoded size of a value in bytes. Long lists are
+//! cut into frames by weight, so an estimate must never be too low.
 
 use muster_proto::batch::cut;
 use muster_proto::limits::{BATCH_MAX, BODY_BYTES_MAX, FRAME_BYTES_MAX};
@@ -93,8 +93,8 @@ fn status_with_maximum_children_is_truncated_to_fit_a_frame() {
 
 #[test]
 fn full_batch_of_fixed_size_elements_fits_a_frame() {
-    // A varint takes at most ten bytes for 64 bits and five for 32. A held attempt is the largest
-    // fixed-size element.
+    // The largest fixed-size element is the entry in which a child reports an attempt that it
+    // holds. Allow for four 64-bit varints of up to 10 bytes and four 32-bit varints of up to 5.
     let held_attempt_bytes = 4 * 10 + 4 * 5;
     assert!(BATCH_MAX * held_attempt_bytes <= BODY_BYTES_MAX);
 }

@@ -44,7 +44,8 @@ pub enum PanelStyle {
     Lines,
     /// Dashed lines with a marker at each point.
     LinesAndMarkers,
-    /// Dashed lines of task counts. A series named after a phase uses that phase's colour.
+    /// Dashed lines of task counts. A series named after a task phase, such as "running", uses that
+    /// phase's colour.
     Phases,
 }
 
@@ -354,6 +355,7 @@ mod tests {
     #[test]
     fn a_layer_without_height_has_no_outline() {
         let elements = |values: &[f64]| nonzero_ranges(values).collect::<Vec<_>>();
+        // The last value only ends the series, so it belongs to no range.
         assert_eq!(elements(&[0.0, 1.0, 2.0, 0.0, 3.0, 9.0]), [1..3, 4..5]);
         assert_eq!(elements(&[1.0, 0.0, 2.0, 0.0]), [0..1, 2..3]);
         assert!(elements(&[0.0, 5.0]).is_empty());

@@ -22,7 +22,7 @@ pub struct RankPlot {
 }
 
 impl RankPlot {
-    /// Draws the chart, with the replicas that started lowest and highest emphasized.
+    /// Draws the chart, and highlights the replicas that started coldest and hottest.
     pub fn draw(&self, id: &'static str) -> Figure {
         let rounds = self
             .paths
@@ -40,6 +40,7 @@ impl RankPlot {
             x: Scale::new(0.0, rounds as f64),
             y: Scale::new(0.0, self.ranks.len().max(2).saturating_sub(1) as f64),
         };
+        // The x axis is drawn a little below the lowest rank.
         let base = Axes {
             height: axes.height + 14.0,
             ..axes
@@ -120,7 +121,7 @@ impl RankPlot {
         all(rows.chain([axes.left_title("temperature")]))
     }
 
-    /// Returns the replica indices, with the emphasized replicas last so that they are on top.
+    /// Returns the replica indices, with the highlighted replicas last so that they are on top.
     fn drawing_order(&self) -> impl Iterator<Item = usize> + use<> {
         let highlighted = self.emphasized();
         let replica_count = self.paths.len();

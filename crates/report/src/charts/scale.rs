@@ -163,6 +163,7 @@ mod tests {
             );
         }
         assert_eq!(Scale::around([-83.0, -12.0]), Scale::new(-100.0, 0.0));
+        // The scale is rounded up to 250, so 125 is in the middle.
         assert_eq!(Scale::around([0.0, 240.0]).share(125.0), 0.5);
     }
 }

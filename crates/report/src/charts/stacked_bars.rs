@@ -122,6 +122,7 @@ fn grid_lines(axes: &Axes) -> Markup {
     }))
 }
 
+/// Draws one bar with its name and its note.
 fn draw(id: &str, axes: &Axes, row: &StackedBar, middle: f64) -> Markup {
     let name = tag("text").with("class", "tick").with("text-anchor", "end");
     let name = name.at("x", axes.left - 10.0).at("y", middle + 4.5);

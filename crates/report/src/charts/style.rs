@@ -148,7 +148,7 @@ pub enum SeriesStyle {
 }
 
 impl SeriesStyle {
-    /// Returns the line style for `done` or `failed` tasks. Any other name means open tasks.
+    /// Returns the line style for `done` or `failed` tasks. Any other name means unfinished tasks.
     pub fn of_phase(name: &str) -> SeriesStyle {
         match name {
             "done" => SeriesStyle::ColoredLine("done", 0),

@@ -116,7 +116,8 @@ impl Slots {
     /// Returns the core seconds that workers offered between two times, or `None` if any change was
     /// dropped.
     pub fn core_seconds(&self, from_ms: u64, to_ms: u64) -> Option<f64> {
-        // Each change adds (slots after - slots before) for the rest of the interval.
+        // Sum the effects of all changes. For example, growing from 2 to 6 slots 10 s before
+        // `to_ms` adds 40 core seconds. Shrinking subtracts in the same way.
         let effect = |change: &SlotChange| {
             (f64::from(change.before_and_after.1) - f64::from(change.before_and_after.0))
                 * to_ms.saturating_sub(change.at_ms.max(from_ms)) as f64

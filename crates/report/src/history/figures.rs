@@ -15,8 +15,8 @@ use crate::charts::percentiles::{PercentileChart, PercentileRow};
 use crate::charts::{EventMark, letter};
 use crate::live::stream::Steps;
 
-/// Charts workers by pool, running tasks and completed tasks over time. Predicted curves are
-/// shifted to start at the first submit.
+/// Charts workers, running tasks and completed tasks over time. The curves of the simulator's
+/// `prediction` are shifted to start at the first submit.
 pub fn over_time(history: &History, prediction: Option<&Prediction>) -> Panels {
     let buckets = &history.buckets;
     let total_s = (buckets.end_ms - buckets.begin_ms) as f64 / 1e3;
@@ -158,8 +158,8 @@ fn bucket_steps(history: &History) -> Steps {
 /// buckets.
 const SAMPLED_STEPS_MAX: u64 = 1_000;
 
-/// Draws the workers of each pool. Falls back to slots per site if any site reported no pools, as
-/// is the case with earlier releases.
+/// Draws the size of each pool (a group of workers that a foreman starts). Falls back to slots per
+/// site if any site reported no pools, as is the case with earlier releases.
 fn workers_panel(history: &History, time: impl Fn(u64) -> f64) -> Option<Panel> {
     let (pools, changes) = (&history.pools, &history.slots.changes);
     let end = time(history.buckets.end_ms);
@@ -329,7 +329,8 @@ pub fn run_times(history: &History) -> PercentileChart {
     }
 }
 
-/// Returns the straggler thresholds of the largest categories, and a caption for each.
+/// Returns the straggler limits of the largest task categories, and a caption for each. A task that
+/// runs longer than this limit, in seconds, counts as a straggler.
 fn straggler_limits(history: &History) -> (Vec<f64>, Vec<String>) {
     let mut categories: Vec<_> = history
         .categories
@@ -350,9 +351,9 @@ fn straggler_limits(history: &History) -> (Vec<f64>, Vec<String>) {
     limits.unzip()
 }
 
-/// The default straggler threshold, as a percentage of the mean run time.
+/// The default straggler limit, as a percentage of the mean run time.
 const STRAGGLER_PERCENT: u32 = 300;
-/// Maximum number of categories whose straggler threshold is drawn.
+/// Maximum number of categories whose straggler limit is drawn.
 const LIMITS_MAX: usize = 3;
 /// The run time percentiles to show, with their labels.
 pub const PERCENTILES: [(f64, &str); 4] =

@@ -20,6 +20,7 @@ pub struct People {
 
 #[derive(Clone, Debug, Default)]
 struct Person {
+    /// Tasks that are queued or running.
     open: u64,
     done: u64,
     failed: u64,
@@ -55,9 +56,9 @@ impl People {
     }
 
     pub(super) fn add_ended(&mut self, record: &TaskRecord, core_s: f64) {
-        // Decrease the same `open` count that the submit increased. That count may not belong to
-        // `record.submitter`: older releases logged submits without a name, and those submits count
-        // for the project's owner.
+        // Older releases logged submits without a name, so their tasks were added to the `open`
+        // count of the project's owner. Subtract from that same count, even if `record.submitter`
+        // names someone else.
         let attributed_to = self.submitter_of(record.task).to_owned();
         if let Some(person) = self.by_name.get_mut(&attributed_to) {
             person.open = person.open.saturating_sub(1);

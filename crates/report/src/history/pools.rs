@@ -1,4 +1,5 @@
-//! The workers of each pool over time, in a bounded number of steps.
+//! Records the size of each pool (a group of workers that a foreman starts) over time. The sizes
+//! form a step function with a bounded number of steps.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +12,8 @@ use super::GROUPS_MAX;
 pub struct PoolSizes {
     /// The label and current size of each pool, in order of first appearance.
     pub pools: Vec<(String, PoolSize)>,
-    /// Maps a time in milliseconds to the worker counts, in the order of `pools`. A step omits
-    /// pools that appeared later.
+    /// Maps a time in milliseconds to the worker counts from then on. For example, `[3, 5]` means 3
+    /// workers in `pools[0]` and 5 in `pools[1]`. Pools that appeared later have no entry.
     pub steps: BTreeMap<u64, Vec<u32>>,
     /// The peak number of hosts. A host with workers of two pools counts twice.
     pub hosts_max: u64,

@@ -3,9 +3,9 @@
 /// What the simulator predicts for a project.
 #[derive(Clone, Debug)]
 pub struct Prediction {
-    /// The number of attempts.
+    /// The number of attempts that are assigned to workers.
     pub assigned: u64,
-    /// The number of results.
+    /// The number of results that the master receives.
     pub received: u64,
     /// The mean run time of a task, in seconds.
     pub run_time_mean_s: f64,
@@ -22,6 +22,6 @@ pub struct PredictedProgress {
     pub at_s: u64,
     /// The number of running tasks.
     pub running: u64,
-    /// The number of results so far.
+    /// The number of results received so far.
     pub received: u64,
 }

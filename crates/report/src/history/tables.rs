@@ -145,8 +145,9 @@ pub fn attempts(history: &History) -> Table {
         let percentage = percent(share(rest as f64, history.attempts as f64));
         table.push(["cause not recorded".to_owned(), count(rest), percentage]);
     } else if accounted > history.attempts {
-        // The rows above include attempts that never ran or whose task is still open. Subtract them
-        // so that the rows sum to the total.
+        // The total counts only the attempts of ended tasks. The "repeated" rows also count
+        // attempts of unfinished tasks, and attempts that never ran. Subtract the excess so that
+        // the rows sum to the total.
         let rest = accounted - history.attempts;
         table.push([
             "minus repeated attempts of open tasks, or that never started".to_owned(),

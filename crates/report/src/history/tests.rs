@@ -39,6 +39,7 @@ fn a_log_is_folded_into_counts_times_and_groups() {
         history.unreadable, 1,
         "only the truncated last line is unreadable"
     );
+    // 9 tasks * 10 s * 2 cores, plus 1 s on one core.
     assert!((history.core_s - 181.0).abs() < 0.1);
     let running: u64 = history
         .buckets
@@ -55,6 +56,7 @@ fn a_log_is_folded_into_counts_times_and_groups() {
         .iter()
         .map(|(_, first)| first.failure_pattern())
         .collect();
+    // Failures are grouped with their numbers masked, so "17" becomes "#".
     assert!(groups[0].ends_with("no file #"), "{groups:?}");
 }
 
@@ -72,6 +74,7 @@ fn the_notes_account_for_every_submitted_task() {
     let notes = history.notes();
 
     assert!(notes[0].starts_with("8 tasks are open"), "{notes:?}");
+    // 368 submitted - 264 done - 8 running = 96.
     assert_eq!(notes[1], "The event log has no outcome for 96 other tasks.");
 }
 
@@ -126,6 +129,7 @@ fn workers_are_drawn_by_pool_in_a_bounded_number_of_steps() {
     let values = chart.draw("id").values;
     assert_eq!(values.columns[1..3], ["a/gpu", "a"]);
     assert_eq!(values.rows.last().expect("rows")[1..3], ["4999", "5000"]);
+    // Two pools with 3 hosts each.
     assert_eq!(history.pools.hosts_max, 6);
 }
 
@@ -148,6 +152,7 @@ fn retry_counts_once_with_or_without_submit_event() {
         history.add_line(line);
     }
 
+    // Task 3 retries task 1 and has a submit event. Task 4 retries task 2 and has none.
     assert_eq!(history.submitted, 4);
 }
 

@@ -1,4 +1,5 @@
-//! The data behind a federation view: the catalog's listings, and each master's status.
+//! The data for a view of the federation (all projects and sites). It combines each master's status
+//! with the listings of the catalog, the replicated directory of projects and sites.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -86,7 +87,9 @@ impl<'a> Federation<'a> {
         for (project, live) in reachable_projects {
             for summary in live.sites() {
                 let entry = sites.entry(&summary.site).or_insert_with(|| site(summary));
-                // Prefer a master's summary to the catalog's, and replace one marked unresponsive.
+                // Use this master's summary if it is the first master to report the site, which
+                // replaces the catalog's summary, or if the summary so far says that the site does
+                // not answer.
                 if entry.shares.is_empty() || entry.summary.is_silent {
                     entry.summary = summary;
                 }

@@ -157,7 +157,8 @@ mod tests {
         );
         let mut events = lines.into_iter().filter_map(crate::history::parse_event);
         let mut replay = Replay::default();
-        // After each batch of events, take the (waiting, ended, leased) task counts.
+        // Apply the events in four batches, and take the (waiting, ended, leased) counts after
+        // each.
         let counts = [3, 1, 9, 9].map(|event_count| {
             events
                 .by_ref()
@@ -173,9 +174,13 @@ mod tests {
         assert_eq!(
             counts,
             [
+                // The worker joins, ten tasks are submitted, and three start.
                 (7, 0, Some(3)),
+                // Task 1 ends.
                 (7, 1, Some(2)),
+                // Tasks 2 to 9 end, and task 10 is evicted.
                 (1, 9, Some(0)),
+                // Task 10 fails, and the worker leaves.
                 (0, 10, None)
             ]
         );

@@ -66,7 +66,8 @@ impl Steps {
                 if overlap_ms == 0 {
                     break;
                 }
-                // The run time within this step, divided by the step's length, is the mean count.
+                // For example, if half of a sample with 60 s of run time falls into a step of 10 s,
+                // the sample adds 30 s / 10 s = 3 running tasks to that step.
                 let share = overlap_ms as f64 / sample.span_ms as f64 / self.step_ms as f64;
                 for (site, run_ms) in &sample.run_ms {
                     let steps = sites.entry(site).or_insert_with(|| vec![0.0; self.count]);
@@ -105,7 +106,8 @@ pub fn figure(project: &LiveProject, window_ms: Option<u64>) -> Option<Panels> {
         }
     });
     let counts = |name: &str, count_in: fn(&PhaseCounts) -> u64| {
-        // Use the latest earlier sample, or else the first sample if it begins by the step's end.
+        // A step shows the counts of the last sample before it. The step in which the project
+        // begins has no such sample, so it shows the first sample that has any tasks.
         let point_at = |step: usize| {
             let samples_before =
                 samples.partition_point(|sample| sample.at_ms <= steps.step_start_ms(step));

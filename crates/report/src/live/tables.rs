@@ -222,7 +222,7 @@ pub fn describe_tasks(worker: &WorkerInfo) -> String {
         .join(", ")
 }
 
-/// Open tasks that are waiting for the same reason.
+/// Unfinished tasks that are waiting for the same reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WaitingGroup {
     pub phase: Phase,
@@ -233,7 +233,7 @@ pub struct WaitingGroup {
     pub queue: Option<TaskId>,
 }
 
-/// Groups the open tasks that are not running by the reason why they wait.
+/// Groups the unfinished tasks that are not running by the reason why they wait.
 pub fn wait_reasons(project: &LiveProject) -> Vec<WaitingGroup> {
     let phases = project.phases();
     let queues = project.overview.queues.iter().map(|queue| WaitingGroup {

@@ -55,6 +55,7 @@ fn the_rate_and_the_expected_end_follow_the_last_minute() {
         project.add(u64::from(second) * 1_000, status);
     }
     assert_eq!(project.rate(), Some(90.0));
+    // 540 000 open tasks at 90 tasks per second.
     assert_eq!(project.remaining_s(), Some(6_000.0));
 
     project.overview.queues.push(WaitingQueue {
@@ -80,7 +81,9 @@ fn no_submit_is_expected_to_end_after_its_project() {
         ..SubmitProgress::default()
     };
 
+    // 1000 tasks were done in 99 s, so the other 1000 need 99 s too.
     assert_eq!(project.remaining_s_of(&submit(1_000)), Some(99.0));
+    // At one task in 99 s the submit would need 99 000 s, but the whole project needs only 6000 s.
     assert_eq!(project.remaining_s_of(&submit(1)), Some(6_000.0));
 }
 
@@ -174,6 +177,7 @@ fn grafana_dashboard_queries_only_exported_metrics() {
 #[test]
 fn leases_beyond_slots_count_as_queued_for_older_masters() {
     let (mut project, mut status) = (LiveProject::default(), status(1, "a"));
+    // The worker's 8 slots run 8 of these 100 tasks. The other 92 add to the 500 000 queued tasks.
     (status.tasks.leased, status.links[0].leased) = (100, 100);
     project.add(0, status);
     assert_eq!(
@@ -185,6 +189,8 @@ fn leases_beyond_slots_count_as_queued_for_older_masters() {
 #[test]
 fn chart_shows_mean_per_site_and_zero_while_idle() {
     let mut project = LiveProject::default();
+    // 30 days, of which the middle 10 are idle. Otherwise site a runs 30 tasks on average, and site
+    // b 0.5.
     for hour in (1..=720_u64).filter(|hour| !(241..=480).contains(hour)) {
         let mut sample = LoadSample {
             at_ms: hour * 3_600_000,
@@ -303,6 +309,7 @@ fn chart_caption_mentions_master_downtime() {
         panels.expect("there are samples").description
     };
 
+    // Each sample covers the 60 s before its time, so only the second list has a gap.
     assert!(!caption([60, 120, 180]).contains("was down"));
     assert!(caption([60, 120, 600]).contains("was down"));
 }

@@ -74,6 +74,8 @@ impl ScoreMatrix {
         } else {
             -1
         };
+        // The cell can be reached diagonally, from the left or from above. Each candidate is a
+        // `(score, step)` pair.
         let mut best = (self.get(i - 1, j - 1).0 + match_score, AlignmentStep::Both);
         for candidate in [
             (self.get(i - 1, j).0 - 1, AlignmentStep::First),
@@ -83,7 +85,7 @@ impl ScoreMatrix {
                 best = candidate;
             }
         }
-        // A local alignment starts afresh instead of continuing with a negative score.
+        // A local alignment (`Parts`) starts afresh instead of continuing with a negative score.
         if method == Method::Parts && best.0 < 0 {
             best = (0, AlignmentStep::Start);
         }
@@ -108,7 +110,8 @@ impl ScoreMatrix {
                 let row = |i| self.get(i, self.size[1]).0;
                 let best = best_end(method, self.size, column, row);
                 best.unwrap_or_else(|| {
-                    // No overlap has a positive score, so use the lower bounds of the end ranges.
+                    // No overlap has a positive score, so use the first row and the first column in
+                    // which an overlap may end.
                     let [[j, _], [i, _]] = end_ranges(method, self.size);
                     ([i, j], self.get(i, j).0)
                 })

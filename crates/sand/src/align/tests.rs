@@ -49,6 +49,7 @@ proptest! {
 fn overlap_alignment_finds_suffix_prefix_match() {
     let (first, second) = ([0, 1, 2, 3, 3, 1, 0, 2], [3, 1, 0, 2, 2, 2]);
     let alignment = Aligner::default().align([&first, &second], Method::Ends { min: 0 });
+    // The reads share 3, 1, 0, 2, at 4..=7 in the first and 0..=3 in the second. A match scores 2.
     assert_eq!((alignment.starts, alignment.ends), ([4, 0], [7, 3]));
     assert_eq!((alignment.score, alignment.error_rate), (8, 0.0));
 }

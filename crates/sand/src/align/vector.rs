@@ -18,10 +18,11 @@ pub struct Aligner {
     /// The traceback steps of all diagonals, concatenated.
     steps: Vec<i8>,
     first: Vec<i16>,
-    /// The second read, reversed.
+    /// The second read, padded on both sides. It is reversed because j falls as i rises along a
+    /// diagonal, and a SIMD load reads forwards.
     second: Vec<i16>,
-    /// For local alignment: `[0][i]` is the best score so far in column i, and `[1][i]` is the last
-    /// diagonal on which that score occurred.
+    /// For local alignment (`Method::Parts`): `[0][i]` is the best score so far in column i, and
+    /// `[1][i]` is the last diagonal on which that score occurred.
     best: [Vec<i16>; 2],
     /// `[0][j]` holds the scores of the last column, and `[1][i]` the scores of the last row.
     edge_scores: [Vec<i16>; 2],
@@ -102,7 +103,8 @@ impl Aligner {
             width: band,
         } = method
         {
-            // The band is `|i - j - offset| <= band`. Solve for i, with `j = diagonal - i`.
+            // Only a strip of the matrix is computed: the cells with `|i - j - offset| <= band`.
+            // Solve for i, with `j = diagonal - i`.
             let middle = diagonal as i32 + offset;
             let from = (middle - band + 1).div_euclid(2);
             let to = (middle + band).div_euclid(2);
@@ -126,7 +128,8 @@ impl Aligner {
             index += LANES;
         }
         let [current, ..] = &mut self.diagonals;
-        // Restore the boundary cell, which lanes beyond `high` may have overwritten.
+        // The loop writes 16 cells at a time, so it may have overwritten the cell after `high`.
+        // Restore that cell if it is the edge of the band or part of the top border.
         if matches!(method, Method::Band { .. }) && high < width && high >= low {
             current[high + 1] = OUT_OF_BAND_SCORE as i16;
         }
@@ -172,7 +175,7 @@ impl Aligner {
             step = is_start.select(i16x16::splat(AlignmentStep::Start as i16), step);
             let lanes = i16x16::splat(index as i16) + i16x16::from_array(LANE_INDICES);
             let best = load(&self.best[0], index);
-            // Lanes beyond the last column `high` are padding, and must not become the best.
+            // Lanes beyond `high` are padding, and must not become the best.
             let is_worse = best.simd_gt(score) | lanes.simd_gt(i16x16::splat(high as i16));
             store(&mut self.best[0], index, is_worse.select(best, score));
             let last = load(&self.best[1], index);

@@ -42,9 +42,9 @@ impl CacheLimit {
     pub fn set_space(&mut self, now: Time, space: DiskSpace, stored_bytes: u64) {
         let peak = std::mem::replace(&mut self.peak, stored_bytes).max(stored_bytes);
         (self.space, self.disk_limit) = (space, space.cache_limit(stored_bytes));
-        // The quota's size is unknown, so assume that it equals the cache's peak size. The cache
-        // gets half, and the rest is left for the user's other files. If the cache later reaches a
-        // higher peak without a quota error, raise the limit to half of that peak.
+        // The quota's size is unknown, so assume that it equals the cache's peak size. After a
+        // quota error at 800 MB, the cache gets 400 MB, and the rest is left for the user's other
+        // files. If the cache later reaches 1000 MB without an error, the limit rises to 500 MB.
         self.quota_limit = if space.was_over_quota {
             Some((peak / 2, now + QUOTA_LIMIT_LIFETIME))
         } else {

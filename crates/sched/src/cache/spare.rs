@@ -1,20 +1,21 @@
-//! Decides whether a cache has spare space and bandwidth to prefetch inputs for a reserve: waiting
-//! tasks that a site may start while its master is unreachable.
+//! Decides whether a cache has spare space and bandwidth for prefetching.
 //!
-//! A file is pinned while something needs it. An idle file is one that may be evicted.
+//! A site prefetches the inputs of some waiting tasks, called its reserve, so that it has work to
+//! do if the master becomes unreachable. In the cache, a file is pinned while something needs it,
+//! retained while a master wants it kept, and otherwise idle, which means that it may be evicted.
 
 use muster_proto::Digest;
 
 use super::{Cache, OBSOLETE};
 
 impl Cache {
-    /// Returns how much of the cache reserves may fill: three quarters. The rest is left for
-    /// results and recently used files.
+    /// Returns the size up to which prefetching may fill the cache: three quarters of the limit.
+    /// The rest is left for results and recently used files.
     pub fn reserve_bytes_max(&self) -> u64 {
         self.limit.bytes_max() / 4 * 3
     }
 
-    /// Whether a reserve may pin another file of this size.
+    /// Whether there is space to prefetch another file of this size.
     pub fn can_spare(&self, bytes: u64) -> bool {
         self.bytes_needed + self.retained_bytes + bytes <= self.reserve_bytes_max()
     }
@@ -37,7 +38,8 @@ impl Cache {
         if let Some(entry) = self.files.get_mut(&digest)
             && self.idle.remove(&(entry.last_used, digest))
         {
-            // `OBSOLETE + 1` is the oldest timestamp that does not cause immediate eviction.
+            // A `last_used` of `OBSOLETE` (0) would evict the file at once, so use the next oldest
+            // value.
             entry.last_used = entry.last_used.min(OBSOLETE + 1);
             self.idle.insert((entry.last_used, digest));
         }

@@ -1,4 +1,6 @@
-//! Tests for the file cache's index: fetching, pinning, retention and eviction.
+//! Tests for the file cache's index. A file cannot be evicted while it is pinned (a task or result
+//! needs it) or retained (a master wants it kept). A file is streaming if it is served to children
+//! while it is still arriving.
 
 use super::*;
 use muster_proto::{MasterId, TaskId};
@@ -94,6 +96,7 @@ fn a_damaged_file_is_fetched_again_only_while_it_is_needed() {
         cache.request(task(1), file(1), Some(LINK)),
         InputState::Available
     );
+    // Task 1 needs file 1, so its 10 bytes must be fetched again. No task needs file 2.
     assert_eq!(cache.mark_missing(file(1).digest, Some(LINK)), Some(10));
     assert_eq!(cache.mark_missing(file(2).digest, Some(LINK)), None);
     cache.check();
@@ -188,6 +191,7 @@ fn tasks_wait_again_when_a_file_stops_streaming() {
 #[test]
 fn small_files_are_rounded_up_to_a_disk_block() {
     let mut cache = Cache::new(3 * DISK_BLOCK_BYTES + 100, (1..=50).map(file));
+    // Each of the 50 files has 10 bytes but takes a whole block, so only 3 fit.
     assert_eq!(cache.evict().len(), 47);
     assert_eq!((cache.status().files, cache.status().bytes), (3, 30));
 }

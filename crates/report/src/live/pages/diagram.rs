@@ -87,6 +87,7 @@ pub(super) fn diagram(federation: &Federation<'_>, warnings: &BTreeSet<Warning>)
 
 /// Places the sites linked to a master in the second column, and their child sites next to them.
 fn place_sites<'a>(federation: &Federation<'a>, top: f64) -> BTreeMap<&'a str, Corner> {
+    // Each project reports the site's parent, or "" for a direct link. `min` prefers "".
     let parent_of = |name: &str| {
         let shares = &federation.sites.get(name)?.shares;
         let parents = shares.iter().map(|share| share.parent_site);
@@ -235,7 +236,8 @@ fn replica_row(replicas: &[(String, Option<&str>)]) -> Markup {
     all(title.into_iter().chain(boxes))
 }
 
-/// Draws a box of text, whose first line is the title.
+/// Draws a box of text. The first line is the title (CSS class `direct`), and the other lines are
+/// styled like axis labels (`tick`).
 fn node(corner: Corner, lines: &[String], has_warning: bool) -> Markup {
     let class = if has_warning { "node warned" } else { "node" };
     let lines = lines.iter().enumerate().map(|(row, line)| {

@@ -134,6 +134,7 @@ fn shares(federation: &Federation<'_>) -> [Markup; 2] {
                 used,
             ];
             table.push(site_cells.iter().cloned().chain(cells));
+            // Link the cells in the columns "workers" (1) and "running" (4).
             table.link(row, 1, format!("/p/{project}/workers?site={name}"));
             table.link(
                 row,

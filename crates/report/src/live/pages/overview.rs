@@ -17,7 +17,8 @@ use crate::table::Table;
 /// Renders the overview page. The `window` query parameter selects the chart's time range.
 pub fn overview(project: &LiveProject, query: &str) -> Markup {
     let pools = Some(tables::pools(&project.overview.status, None));
-    // Show the table only if a real pool exists, whose label has the form `site/pool`.
+    // A pool is a group of workers that a foreman starts, and its row is labelled `site/pool`. Hide
+    // the table if it only has rows for workers outside any pool.
     let pools = pools.filter(|pools| pools.rows.iter().any(|row| row[0].contains('/')));
     let sites = [site_table(project)]
         .into_iter()
@@ -167,6 +168,7 @@ fn wait_reasons_section(project: &LiveProject) -> Markup {
             count(reason.tasks),
             reason.why,
         ]);
+        // The task list selects a queue by the ID of a task in it.
         let queue = reason
             .queue
             .map(|task| task.0.to_string())

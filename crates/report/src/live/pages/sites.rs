@@ -92,6 +92,7 @@ pub(super) fn site_table(project: &LiveProject) -> Markup {
     let mut table = tables::sites(project.sites());
     for (row, site) in project.sites().iter().enumerate() {
         let name = ("site", site.site.as_str());
+        // Column 1 counts the workers, and column 3 the running tasks.
         table.link(row, 1, address("workers", &[name]));
         table.link(row, 3, address("tasks", &[("state", "running"), name]));
     }

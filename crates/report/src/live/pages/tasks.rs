@@ -158,6 +158,7 @@ impl TaskListFilter {
             .map(|(description, (_, value))| format!("{description} {value}"))
             .collect();
         let active_filters = (!active_filters.is_empty()).then(|| {
+            // Keep only the first parameter, `state`.
             let all = link(&address("tasks", &preserved[..1]), "Show all");
             tag("p").holding([text(format!("Only {}. ", active_filters.join(", "))), all])
         });
