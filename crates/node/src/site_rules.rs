@@ -310,6 +310,8 @@ mod tests {
     fn hours_follow_the_local_clock_through_daylight_saving() {
         let rules: RulesFile = toml::from_str("hours = ['Fri 18:00-24:00']").unwrap();
         let new_york = jiff::tz::TimeZone::posix("EST5EDT,M3.2.0,M11.1.0").unwrap();
+        // Friday 18:00-24:00 in New York is 23:00-05:00 UTC in January, and 22:00-04:00 UTC in
+        // July.
         for (utc, is_open) in [
             ("2027-01-15T22:59Z", false),
             ("2027-01-15T23:00Z", true),

@@ -247,7 +247,8 @@ impl SiteStorage {
         offer.threads.run(probe_and_work).await.ok()
     }
 
-    /// Copies a file, or an archive of a directory, into the content store. Fails if it does not
+    /// Copies a file into the content store. If the last component of `path` is the marker
+    /// `ALL_BELOW`, stores an archive of the whole directory instead. Fails if the result does not
     /// match `expected`.
     pub fn import(
         &self,
@@ -268,7 +269,11 @@ impl SiteStorage {
         }
     }
 
-    /// Performs a write or check request. The caller must serialise requests for the same path.
+    /// Handles a write request, which either writes an output, checks an existing file, or only
+    /// asks whether the offer is writable. Returns the kind of storage. A write that names a bucket
+    /// is refused unless the offer is that bucket.
+    ///
+    /// The caller must serialise requests for the same path.
     pub fn write(
         &self,
         request: &WriteRequest,
@@ -364,6 +369,7 @@ impl SiteStorage {
                 Some(old_mark)
                     if (&old_mark.project, &old_mark.person) == (&mark.project, &mark.person) =>
                 {
+                    // The same project and person wrote the existing file, so the versions decide.
                     write.version.replaces(&old_mark.version)?
                 }
                 // Never replace someone else's file, but succeed if it has the right contents.

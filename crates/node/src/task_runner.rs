@@ -42,7 +42,8 @@ pub use translate::{BaseEnv, EnvSource};
 /// attempts before the slot has read the earlier requests.
 const SLOT_REQUESTS_MAX: usize = 64;
 
-/// Capacity of the `SharedSpec` cache, chosen to exceed the usual number of active task templates.
+/// Capacity of the `SharedSpec` cache. It exceeds the usual number of active templates. A template
+/// holds the settings that the tasks of one submission share.
 const SPEC_CACHE_MAX: usize = 16;
 
 /// Executes the attempts of one worker. In this module's identifiers, "run" means an attempt.
@@ -81,7 +82,8 @@ struct SlotHandle {
     processors: Vec<u32>,
 }
 
-/// A cached `SharedSpec`, keyed by template and assigned resources.
+/// A `SharedSpec` (the settings that a supervisor can reuse across runs), with the template and the
+/// assigned resources from which it was built.
 #[derive(Debug)]
 struct CachedSpec {
     template: Arc<Template>,

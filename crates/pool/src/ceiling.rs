@@ -1,4 +1,5 @@
-//! Infers the batch system's limit on the number of jobs, called the ceiling.
+//! Infers the batch system's limit on the number of jobs, called the ceiling, for a pool (a set of
+//! batch jobs that run workers).
 //!
 //! Sites often limit the number of jobs per user. So if a job is rejected while the pool has other
 //! jobs, the pool assumes that it has hit this limit. Instead of pausing, the pool keeps replacing
@@ -81,6 +82,8 @@ impl Pool {
         reason: &str,
     ) -> bool {
         let accepted = || self.jobs.values().filter(|job| job.id.is_some());
+        // The request is ordinary if it avoids no hosts, and asks for the pool's smallest size or
+        // for the same size as a job that was accepted.
         let is_known_good_request = refused_job.excluded.is_empty()
             && (refused_job.request() == JobRequest::smallest(definition)
                 || accepted().any(|job| job.request() == refused_job.request()));

@@ -163,6 +163,7 @@ fn describe(capacity: &SiteCapacity) -> Value {
     Value::Foreman(SiteInfo {
         addresses: Vec::new(),
         workers: capacity.children,
+        // In thousandths of a core.
         cores: u64::from(capacity.slots) * 1_000,
         projects: u32::try_from(capacity.masters).unwrap_or(u32::MAX),
         version: env!("CARGO_PKG_VERSION").to_owned(),

@@ -199,6 +199,7 @@ pub(super) async fn run_primary(
     .await?;
     let events = std::mem::take(&mut recovered.events);
     let master = Master::new(clock.now(), config, files.iter().copied(), events);
+    // Stored files that the journal does not refer to are not assumed to be intact.
     let digests = files.into_iter().map(|file| file.digest);
     store.distrust(digests.filter(|digest| !master.state().is_referenced(*digest)));
     let master = configure(master, clock, options, owner.clone(), event_log.as_ref());
@@ -367,7 +368,8 @@ pub(super) fn load_identity(options: &MasterOptions) -> Result<Credentials, Daem
     state::load_or_issue_identity(&options.common, &identity, &[])
 }
 
-/// Loads the role file, and records that this is a primary without a standby.
+/// Loads the file in which the state directory records its role, and sets the role to a primary
+/// without a standby. Fails for a former standby whose journal is still empty.
 fn open_role(
     options: &MasterOptions,
     start: PrimaryStart,
@@ -423,8 +425,9 @@ async fn master_config(
         PrimaryStart::Plain => {}
         PrimaryStart::Promoted(process) => (config.seed, config.is_promoted) = (process, true),
         PrimaryStart::TakeOver => {
-            // Wait for the next full second. The new epoch is derived from the clock's seconds, and
-            // each take-over must get a higher epoch than the last.
+            // Each take-over must get a higher epoch (the number that tells a newer run of the
+            // master from an older run). The new epoch is derived from the clock's seconds, so wait
+            // for the next full second.
             sleep(Duration::from_millis(1_000 - wall_ms() % 1_000)).await;
             config.take_over = Some(match catalog {
                 Some(catalog) => {

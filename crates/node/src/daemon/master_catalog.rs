@@ -72,7 +72,8 @@ impl MasterCatalog {
         }))
     }
 
-    /// Returns the highest epoch that the catalog has recorded for `master`.
+    /// Returns the highest epoch that the catalog has recorded for `master`. The epoch is 1 at a
+    /// master's first start, and grows with each restart or take-over.
     pub async fn greatest_epoch(&self, master: MasterId) -> Epoch {
         let registered = self
             .name_lookup
@@ -88,9 +89,9 @@ impl MasterCatalog {
             .unwrap_or_default()
     }
 
-    /// Fails if the catalog's primary record forbids this start. Called before the journal is
-    /// written. If the catalog does not answer, the master starts anyway and checks again while it
-    /// runs.
+    /// Fails if the catalog shows that another master has replaced this master, or that a standby
+    /// holds the state that this master lacks. Called before the journal is written. If the catalog
+    /// does not answer, the master starts anyway and checks again while it runs.
     pub async fn check_record(
         &self,
         master: MasterId,

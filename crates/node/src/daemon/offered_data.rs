@@ -1,4 +1,4 @@
-//! Performs a foreman's local effects outside the event loop.
+//! Performs the local IO that a foreman's state machine requests, outside the event loop.
 //!
 //! Most of this file reads and writes offered data: files on the site's own storage that the site
 //! makes available to tasks. The other effects append to the task log and notify the thread that
@@ -75,7 +75,8 @@ struct SharedData {
     /// The abort flag of each write in progress, keyed by request id.
     aborts: Mutex<BTreeMap<u64, Arc<AtomicBool>>>,
     is_closed: AtomicBool,
-    /// Striped locks that serialise writes to the same path.
+    /// Locks that serialise writes to the same path. The first byte of the path's hash selects the
+    /// lock.
     path_locks: [tokio::sync::Mutex<()>; 256],
 }
 

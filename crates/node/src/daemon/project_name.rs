@@ -29,7 +29,8 @@ pub(super) struct NameLookup {
 /// master is running.
 ///
 /// # Errors
-/// Fails if a copy of this master is running at the registered address.
+/// Fails if the registered master is running and has the same key as this master, which means that
+/// one is a copy of the other.
 pub(super) async fn look_up(
     client: &CatalogClient,
     credentials: &Credentials,

@@ -10,8 +10,9 @@
 //! ```
 //!
 //! The modules `primary` and `standby` drive the state machines of the two masters. The standby
-//! reports its progress, from which `primary` derives the limit: the last journal record that the
-//! event loop may acknowledge.
+//! reports its progress, for example "I have stored the journal up to record 90". While the standby
+//! is in sync, `primary` then sets the limit to 90, and the event loop acknowledges no later
+//! record.
 //!
 //! `requests` is the primary's end of a replication connection, and `follower` is the standby's
 //! end. Items are read and written by blocking code, which `pipe` connects to the asynchronous

@@ -53,8 +53,9 @@ pub(super) fn warn_if_noexec(dir: &Path) {
     }
 }
 
-/// Loads the daemon's identity, or issues a new one if none matches `wanted`. A host that joined
-/// the federation sends its request to the certificate authority through `parents`.
+/// Loads the daemon's certificate and key, or obtains new ones if they do not match `wanted`. A
+/// host that does not hold the certificate authority's key requests the certificate through
+/// `parents`, the masters or foremen that the daemon connects to.
 pub(super) fn load_or_issue_identity(
     common: &DaemonOptions,
     wanted: &WantedIdentity<'_>,

@@ -163,6 +163,8 @@ mod tests {
             rotate(&path, wall_ms() + days * 86_400_000).expect("the log file is writable");
             task_log_files(dir.path()).expect("a directory").len()
         };
+        // Each call writes a file today and rotates it as if `days` had passed. Up to day 89 the
+        // files accumulate. On day 91 they are all too old.
         assert_eq!([0, 1, 89, 91].map(files_after), [1, 2, 3, 0]);
     }
 }

@@ -81,7 +81,8 @@ pub struct WorkerOptions {
     /// Whether to give tasks a user namespace, which lets an unprivileged worker create the other
     /// namespaces that isolate a task.
     pub user_namespace: bool,
-    /// When tasks get a user namespace for an overlay mount, which avoids copying large inputs.
+    /// An overlay mount gives a task its large inputs without copying them, but may need a user
+    /// namespace. This option says when to create a user namespace for that purpose.
     pub overlay: Overlay,
     /// Restricts the file access of tasks. `None` for a worker that serves a single command.
     pub protection: Option<TaskProtection>,
@@ -247,8 +248,9 @@ fn start_fork_server(options: &WorkerOptions) -> Result<ForkServer, DaemonError>
     // them.
     server_command.args(command.get_args()).env_clear();
     if crate::host::is_in_batch_job() {
-        // PBS finds a job's processes by their session. Make the fork server a process group
-        // leader, because a group leader cannot start a new session.
+        // The PBS batch system finds a job's processes by their session, so the fork server must
+        // stay in this session. Make it a process group leader, because a group leader cannot start
+        // a new session.
         server_command.process_group(0);
     }
     let fork_server = ForkServer::start(server_command, config).map_err(DaemonError::System)?;

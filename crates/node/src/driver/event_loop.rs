@@ -291,12 +291,13 @@ where
     }
 
     fn handle_wake(&mut self, reason: WakeReason<L>) {
-        // A peer announces the files that it is about to use. Handle announcements first, because
-        // the next frame may be a submission that uses those files.
+        // Before a peer submits tasks, it announces the digests of their files. Handle
+        // announcements first, because the next frame may be that submission.
         let announced = self.store.take_announced();
         if !announced.is_empty() {
-            // Cancel pending deletions of these files, which a standby or backup can delay for a
-            // long time. `announced` holds (digest, sender) pairs, so the range matches any sender.
+            // An announced file may still be queued for deletion, because a standby or backup can
+            // delay deletions for a long time. Cancel those deletions. `announced` holds (digest,
+            // sender) pairs, so the range matches any sender.
             self.pending_effects.cancel_forget(|digest| {
                 announced
                     .range((*digest, 0)..=(*digest, u64::MAX))
@@ -581,7 +582,8 @@ where
                 feed.fill_status(self.clock.now(), reply);
             }
         }
-        // Send a distant peer the files that this frame names, which saves it a round trip.
+        // On a high-latency link, send the files that this frame names without waiting for the peer
+        // to request them. This saves a round trip.
         if may_name_files(&frame)
             && self.credentials.peer().role != Role::Worker
             && let Some(peer) = self.links.push_target(link)

@@ -3,8 +3,8 @@
 //!
 //! All pending records are committed together (group commit), and the next batch accumulates while
 //! a commit is in progress. A failed commit is retried every second. Until it succeeds, no later
-//! record is durable, so nothing is acknowledged (guarantee M6). Files that the records refer to
-//! are synced first, so that an acknowledged file is always on disk (guarantee X10).
+//! record is durable, so nothing is acknowledged. Files that the records refer to are synced first,
+//! so that an acknowledged file is always on disk.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -434,7 +434,7 @@ const BATCHES_MAX: usize = 8;
 /// How often to check whether background work has finished.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(20);
 /// Delay before a failed commit is retried, so that work resumes without a restart once the disk
-/// recovers (guarantee M6).
+/// recovers.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum size of the records waiting for the disk before results and submissions are held back.
 /// Each byte costs about three bytes of memory, because the state and the replies hold copies.

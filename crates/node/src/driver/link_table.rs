@@ -103,8 +103,8 @@ impl LinkTable {
         self.queue(id, |outbox| outbox.push_encoded(bytes))
     }
 
-    /// Returns whether the link's peer runs an earlier release, whose wire version is at most
-    /// `LAST_VERSION` (8).
+    /// Returns whether the link's peer runs an earlier release. `LAST_VERSION` (8) is the last wire
+    /// version of those releases, not the current version.
     pub(super) fn is_earlier_release(&self, id: LinkId) -> bool {
         let entry = self.links.get(&id);
         entry.is_some_and(|entry| entry.outbox.version() <= LAST_VERSION)

@@ -161,8 +161,9 @@ async fn write_until_exit(
 /// Gives a link the rights of the project's owner if its user is the owner or a deputy. A deputy is
 /// an account on a standby's host that may act for the owner.
 fn apply_owner_rights(link: Link, context: &LinkContext, owner: Option<&str>) -> Link {
-    // Do not upgrade a deputy on replication links, because a deputy may not appoint standbys or
-    // other deputies. Those requests have their own check.
+    // A deputy does not get the owner's rights on replication links (`LinkKind::Copies`), because
+    // those rights would let it appoint standbys and other deputies. Replication requests check for
+    // deputies separately.
     let is_deputy = link.kind() != LinkKind::Copies
         && context
             .copies
@@ -296,7 +297,8 @@ impl LinkContext {
         if *reason != CloseReason::Closed(CloseCode::OtherCopy) {
             return;
         }
-        // Only a foreman is trusted to stop (fence) a master. In any other case, just log an error.
+        // The peer says that another master runs with a copy of this master's state. A master stops
+        // if a foreman says so. Other peers are not trusted to stop it, so only log an error.
         if (self.credentials.peer().role, peer.role) == (Role::Master, Role::Foreman) {
             self.events
                 .send(LinkEvent::OtherCopy(peer.clone()))

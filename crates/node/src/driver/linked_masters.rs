@@ -30,6 +30,7 @@ pub(super) struct LinkedMasters {
 
 #[derive(Clone, Debug)]
 struct KnownMaster {
+    /// The master's id, its generation number, and a random number that identifies its process.
     process: MasterProcess,
     /// When the foreman first connected to this process.
     since: Time,

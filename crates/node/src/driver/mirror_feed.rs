@@ -70,7 +70,7 @@ impl FeedState {
 /// How a master learned that another process has taken over.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SuccessorNotice {
-    /// The catalog names a successor. Contains its epoch, if known.
+    /// The catalog names a successor. Contains the successor's epoch (generation number), if known.
     Catalog(Option<Epoch>),
     /// Another project has taken the name in the catalog, and sites now serve that project.
     Name,

@@ -116,8 +116,8 @@ mod tests {
     }
 
     /// A record can become durable while effects for it are still queued. New effects must then
-    /// queue too. Otherwise, a frame that assigns a task could overtake the frame with the task's
-    /// template.
+    /// queue too. Otherwise, a frame that assigns a task could overtake an earlier frame with
+    /// settings that the task needs.
     #[test]
     fn new_effect_does_not_overtake_queued_effects() {
         let mut pending = PendingEffects::<u8>::default();

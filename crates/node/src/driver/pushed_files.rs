@@ -14,6 +14,7 @@ pub(super) fn may_name_files(frame: &Frame) -> bool {
 /// results.
 pub(super) fn push_files(frame: &Frame, pushes: &Pushes) {
     if let Frame::Assign(assign) = frame {
+        // A template holds the settings and input files that several tasks share.
         let template_inputs = assign
             .templates
             .iter()
@@ -29,6 +30,7 @@ pub(super) fn push_files(frame: &Frame, pushes: &Pushes) {
             AttemptEnd::Ran(result) => Some(result),
             AttemptEnd::Lost(_) | AttemptEnd::TooLarge(_) => None,
         });
+        // `travelling` leaves out the outputs that stay stored at the site.
         pushes.push(results.flat_map(|result| result.travelling()));
     }
 }

@@ -1,8 +1,8 @@
 //! Maintains the links to this process's parents, the masters and foremen that it takes work from.
 //!
-//! Each listed parent has an async task that redials it with exponential back-off. The task watches
-//! a `target` channel, which holds the parent's current addresses, or `None` once the parent is no
-//! longer listed.
+//! Each parent in the list `Parents::wanted` has an async task that redials it with exponential
+//! back-off. The task watches a `target` channel, which holds the parent's current addresses, or
+//! `None` once the parent is removed from the list.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -101,6 +101,8 @@ async fn maintain_link(
             return;
         };
         let started = clock.now();
+        // Each failure advances `address_index`, so the name is only resolved again after a
+        // failure.
         if address_index > 0 {
             refresh_addresses(&mut addresses, &parent).await;
         }

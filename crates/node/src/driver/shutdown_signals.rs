@@ -23,8 +23,8 @@ use tokio::signal::unix::{SignalKind, signal};
 pub fn listen_for_shutdown() -> io::Result<Pin<Box<dyn Future<Output = ()> + Send>>> {
     let status = fs::read_to_string("/proc/self/status")?;
     let ignored = ignored_signals(&status);
-    // Under PBS, also listen for SIGURG. PBS can only signal a whole job, so a pool stops its
-    // worker with this signal, which tasks ignore.
+    // The PBS batch system can only signal a whole job, including the worker's tasks. Muster
+    // therefore stops a worker under PBS with SIGURG, which tasks ignore.
     let pbs_signal = crate::host::variable("PBS_JOBID").map(|_| Signal::URG);
     let signals = SHUTDOWN_SIGNALS
         .into_iter()
@@ -47,7 +47,7 @@ pub fn listen_for_shutdown() -> io::Result<Pin<Box<dyn Future<Output = ()> + Sen
 }
 
 /// Like [`listen_for_shutdown`], but also forces the process to exit within ten seconds, even if a
-/// disk has stalled (guarantee D2). This is safe because daemons tolerate crashes.
+/// disk has stalled. This is safe because daemons tolerate crashes.
 ///
 /// # Errors
 /// Fails if the signal handlers cannot be installed.

@@ -21,7 +21,8 @@ pub(super) struct StallWatch {
 }
 
 impl StallWatch {
-    /// Returns the current stalls if they differ from the last report.
+    /// Returns the current stalls if they differ from the last report. `is_log_behind` means that
+    /// too many entries wait to be written to the daemon's task or event log.
     pub fn check(
         &mut self,
         now: Time,
@@ -42,6 +43,7 @@ impl StallWatch {
         self.next_check = now + CHECK_INTERVAL;
         let current = DiskStalls {
             disks: stalls::stalled_disks(),
+            // Whether the state machine should stop starting tasks.
             holds_work: is_behind
                 || store.is_stalled()
                 || journal.is_some_and(JournalWriter::is_stalled),

@@ -51,8 +51,9 @@ impl SpaceNote {
     }
 }
 
-/// Polls the store's disk. Reports changes in free space and clean-up requests from `muster disk
-/// --clean`, and compacts the segments in which small files are packed.
+/// Polls the store's disk. Reports changes in free space, and clean-up requests from `muster disk
+/// --clean`. Each poll also compacts the store's segments, the large files into which small files
+/// are packed.
 pub(super) async fn watch_space(store: StoreHandle) {
     let (mut reported_space, mut last_poll_ms, mut last_write_ms) =
         (DiskSpace::UNKNOWN, wall_ms(), wall_ms());

@@ -14,15 +14,15 @@ use crate::task_runner::Gpus;
 /// Two workers on one host must not pin tasks to the same CPU, so each worker takes a host-wide
 /// lock on its CPUs.
 ///
-/// With `Pinning::OnRequest`, a worker pins only if it has all CPUs of its affinity mask to itself.
-/// Otherwise the returned topology is empty.
+/// With `Pinning::OnRequest` (pin only the tasks that ask for it), the worker must have all CPUs of
+/// its affinity mask to itself. Otherwise the returned topology is empty, and no task is pinned.
 pub fn detect_topology(cores: u32, gpus: &Gpus, pinning: Pinning) -> Topology {
     let allowed = sched_getaffinity(None).unwrap_or_else(|_| CpuSet::new());
     let allowed_cpus =
         Vec::from_iter((0..CpuSet::MAX_CPU as u32).filter(|cpu| allowed.is_set(*cpu as usize)));
     let claim = |cpu: &u32| claim_name(&format!("muster-cpu-{cpu}"));
-    // Lock only the first CPU. It identifies the whole set, because the cpusets of different jobs
-    // do not overlap.
+    // To claim a whole affinity mask, such as CPUs 8 to 15, take one lock that is named after its
+    // first CPU. That is enough, because the cpusets of different batch jobs do not overlap.
     let owns_all = || {
         allowed_cpus.len() == cores as usize
             && allowed_cpus

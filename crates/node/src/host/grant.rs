@@ -94,7 +94,8 @@ impl Grant {
         if self.cores_on_node() == 0 {
             allowed
         } else if allowed < cpus::online_count() {
-            // The process is confined to some CPUs. Use only those, unless more were requested.
+            // The process is confined to some of the node's CPUs. With 8 cores granted and 4 CPUs
+            // visible, use 4, unless Muster itself requested more than 4 for the job.
             granted.min(allowed.max(self.requested_cores))
         } else {
             // The process may use all CPUs of the node, so trust the batch system's number. A site
@@ -274,7 +275,9 @@ fn query_pbs(variable: Variables<'_>, job: &str, host_index: usize) -> Option<Ho
         return None;
     };
     if allocation.vnodes.is_empty() {
-        // Prefer `PBS_NUM_PPN`, because Torque may list a whole range of cores as one chunk.
+        // Torque, a variant of PBS, reports no vnodes (the parts into which PBS divides a host). It
+        // may list a whole range of cores as one entry, so prefer `PBS_NUM_PPN`, the cores per
+        // node.
         let per_node = variable("PBS_NUM_PPN").and_then(|cores| parse_count(&cores));
         allocation.size = per_node.map_or(allocation.size, |cores| resources(cores, None, None));
         return Some(allocation);
@@ -400,6 +403,7 @@ mod tests {
                 rank_grant.gpu_range(3),
             )
         });
+        // Node 2 runs two processes. Each gets (cores, memory in MiB, indices among 3 GPUs).
         assert_eq!(shares, [(1, 300, 0..2), (1, 300, 2..3)]);
     }
 }

@@ -62,7 +62,8 @@ impl PoolDir {
         write(&self.0.join(DEFINITION), definition)
     }
 
-    /// Returns whether the batch system has confirmed that it would accept the pool's jobs.
+    /// Returns whether a trial (a test submission) has shown that the batch system accepts the
+    /// pool's jobs.
     pub fn has_passed_trial(&self) -> bool {
         self.0.join(TRIAL_PASSED_FILE).exists()
     }

@@ -26,7 +26,8 @@ pub(super) fn export_script(definition: &Definition) -> Option<String> {
     });
     let mut script = String::new();
     for (name, value) in variables {
-        // For these variables, a value that the job already has takes precedence.
+        // If the user's submit options export the variable, or the batch system may set it, keep
+        // the job's own value: `[ "${X+set}" ] || export X=...` only sets `X` if it is unset.
         if exported_by_user.contains(&name.as_str()) || may_be_set_by_job(&name) {
             script += &format!("[ \"${{{name}+set}}\" ] || ");
         }

@@ -66,7 +66,8 @@ pub(super) fn diagnose_start_failures(
             .iter()
             .rfind(|ended| ended.number == event.job)
             .map(|ended| &ended.job);
-        // Matches a job that ended without a worker, and has no known reason for that yet.
+        // A job needs a diagnosis if its worker never connected although the foreman was watching,
+        // the job was not cancelled, and no reason is known yet.
         let needs_diagnosis = |job: &&Job| {
             !job.has_connected
                 && !job.was_unobserved

@@ -109,8 +109,8 @@ impl JobWatch {
                 (true, _) => job_output(dir, definition, *number, job),
                 (false, _) => local_output(dir, definition, *number),
             };
-            // After five remote checks, the interval grows with each check, up to 30 times the
-            // base.
+            // The first five remote checks are each followed by 3 seconds, later checks by 6, 9 and
+            // so on up to 90 seconds.
             checks.next_check_ms =
                 now + CHECK_INTERVAL_MS * checks.looks.saturating_sub(4).clamp(1, 30);
             if let Some(error) = connect_error(&output) {

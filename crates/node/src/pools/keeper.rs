@@ -92,8 +92,8 @@ pub trait ParentLink {
         pools: Pools,
     ) -> impl Future<Output = Result<SiteAnswer, CommandError>>;
 
-    /// Returns the shared polling rate, if the parent uses it to wake the keeper when new tasks
-    /// arrive. Only then may idle pools poll less often.
+    /// Returns the `Pace`, which times the keeper's polling rounds, if the parent wakes it when new
+    /// tasks arrive. Without such wake-ups, even idle pools must keep polling at the full rate.
     fn pace(&self) -> Option<Arc<Pace>> {
         None
     }
@@ -269,8 +269,9 @@ fn execute_plan(
         // Record the jobs before submitting them, so that a crash cannot orphan them.
         dir.store(definition, pool)?;
     }
-    // Cache the last lookup as (host names, the batch system's node names), because jobs for the
-    // same kind of task exclude the same hosts.
+    // A job must avoid the hosts that its tasks have ruled out, and hosts that are drained (taken
+    // out of service). Their names must be translated to the batch system's node names. Cache the
+    // last (hosts, nodes) pair, because jobs for the same kind of task avoid the same hosts.
     let mut cached: Option<(BTreeSet<String>, Vec<String>)> = None;
     for number in &plan.submit {
         let excluded_by_tasks = pool

@@ -25,7 +25,9 @@ pub struct SiteLoad {
     report_age: Option<Clock>,
     workers: BTreeMap<String, WorkerUse>,
     waiting: Vec<WaitingTasks>,
+    /// Hosts that have been taken out of service, and that new jobs must avoid.
     drained_hosts: BTreeSet<String>,
+    /// Examples of recently started workers: each job's name, and what its worker offered.
     worker_limits: Vec<(String, WorkerLimits)>,
     /// Each pool's settings and latest state, keyed by pool name.
     pools: BTreeMap<String, (Definition, Pool)>,
@@ -37,7 +39,8 @@ pub struct SiteLoad {
 }
 
 impl SiteLoad {
-    /// Returns whether no pool has a job or a reason to submit one.
+    /// Returns whether no pool has a job or a reason to submit one. A pool that is backing off
+    /// after a refused submission (`hold`) is not idle.
     pub fn is_idle(&self) -> bool {
         let is_pool_idle = |(definition, pool): &(Definition, Pool)| {
             pool.jobs.is_empty()
@@ -79,7 +82,8 @@ impl SiteLoad {
         let others = self.pools.iter();
         let others = others.filter(|(name, _)| **name != definition.name);
         let jobs: usize = others.map(|(_, (_, other))| other.jobs.len()).sum();
-        // This pool may only use the part of the site's job limit that other pools leave.
+        // This pool may only use the part of the site's job limit that other pools leave. With a
+        // limit of 10 jobs and 7 jobs in other pools, it may have the workers of 3 jobs.
         let capped_definition = Definition {
             max_workers: self.jobs_max.map_or(definition.max_workers, |jobs_max| {
                 let jobs_left = jobs_max.saturating_sub(u32::try_from(jobs).unwrap_or(u32::MAX));
@@ -140,6 +144,7 @@ impl SiteLoad {
         Pools {
             pools: pools.collect(),
             limits: self.limits(),
+            // The core time and GPU time allocated to each pool's jobs so far.
             paid: self
                 .batch_pools()
                 .map(|(definition, pool)| (definition.id.clone(), pool.paid))
@@ -157,12 +162,14 @@ impl SiteLoad {
                 .flat_map(|(definition, pool)| pool.explained_ends(definition))
                 .take(BATCH_MAX)
                 .collect(),
+            // The jobs whose workers should get no more tasks.
             retiring: (self.pools.values())
                 .flat_map(|(definition, pool)| {
                     pool.retired_jobs().map(|job| definition.job_name(job))
                 })
                 .take(BATCH_MAX)
                 .collect(),
+            // The pools that may request more time or memory.
             growable: (self.pools.values())
                 .filter_map(|(definition, _)| definition.growable())
                 .take(POOLS_MAX)

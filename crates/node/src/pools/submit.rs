@@ -302,7 +302,7 @@ impl Submitter<'_> {
     }
 }
 
-/// Translates the names of drained hosts into the batch system's node names.
+/// Translates the names of hosts that a job must avoid into the batch system's node names.
 pub fn excluded_nodes(definition: &Definition, drained: &BTreeSet<String>) -> Vec<String> {
     let is_plain = |name: &&String| {
         let mut letters = name.chars();
@@ -342,6 +342,7 @@ pub fn trial(submitter: &Submitter<'_>, job: &Job) -> Result<Option<Ran>, Comman
             .system
             .is_trial_success(&command_result.stderr)
     }) {
+        // The message says that the job would be accepted, so override the exit status.
         command_result.code = Some(0);
     }
     if let Some(command_result) = &command_result

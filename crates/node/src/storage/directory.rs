@@ -104,6 +104,7 @@ impl Backend for Directory {
                 )));
             }
             let name = entry.file_name().as_encoded_bytes();
+            // Skip the temporary files of outputs that are still being written.
             let is_draft = name.starts_with(b".muster-") && name.ends_with(b".part");
             if entry.file_type().is_file() && !is_draft {
                 let path = entry
@@ -147,8 +148,8 @@ impl Backend for Directory {
         // writes.
         publish::flush(&draft.file, Durability::Unsynced)?;
         let mark = StampedMark::encode(&stamp_of(&draft.file.metadata()?), new.mark)?;
-        // Ignore errors: without extended attributes, the caller stores the mark in the foreman's
-        // ledger.
+        // Ignore errors: if the file system has no extended attributes, the caller stores the mark
+        // in the foreman's state directory instead.
         rustix::fs::fsetxattr(&draft.file, MARK_ATTRIBUTE, &mark, XattrFlags::empty()).ok();
         publish::publish(&[draft], Durability::Synced)
             .into_iter()

@@ -1,4 +1,5 @@
-//! Site storage backed by an object store, accessed through `rclone`.
+//! Site storage backed by an object store, accessed through `rclone`. Each written object gets a
+//! mark, a metadata entry that records who wrote it.
 //!
 //! rclone retries failed requests and verifies uploads by hash. In a bucket, an object only becomes
 //! visible when it is complete; on SFTP and FTP, rclone uploads to a temporary name and renames the
@@ -298,6 +299,5 @@ const NO_NEW_BUCKETS: [&str; 3] = [
     "RCLONE_GCS_NO_CHECK_BUCKET",
     "RCLONE_AZUREBLOB_NO_CHECK_CONTAINER",
 ];
-/// The metadata key for the mark, which records who wrote the object. Azure allows no hyphens in
-/// keys.
+/// The metadata key for the mark. Azure allows no hyphens in keys.
 const MARK_KEY: &str = "muster";

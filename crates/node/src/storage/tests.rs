@@ -23,8 +23,11 @@ fn imports_stay_inside_the_offered_directory() {
             .map(|file| file.bytes)
     };
 
+    // "a genome" has 8 bytes.
     assert_eq!([import("data/x"), import("data/latest")], [Ok(8), Ok(8)]);
     assert_eq!(import("others/x"), Err(DataUnavailable::NotOffered));
+    // `*` asks for a whole directory. `x` is not a directory, `y` is missing, and the link `out`
+    // leads outside, which also makes `data/*` fail.
     for path in [
         "data", "data/*", "data/x/*", "data/y/*", "data/y", "data/out", "data/x/y",
     ] {
@@ -84,6 +87,9 @@ fn only_a_later_submission_by_the_same_person_replaces_a_file() {
             *rng.pick(&["a", "a", "a", "b", "editor", "rm"]),
             rng.below(4).to_string(),
         );
+        // A write takes effect if the file is new, or if the same person wrote it in an earlier
+        // submission. For example, task 20 replaces the file of task 19, but task 21 does not
+        // replace the file of task 20.
         let is_replaced = model
             .get(name)
             .is_none_or(|last_write| last_write.0 == actor && last_write.1 / 10 < task / 10);

@@ -141,6 +141,7 @@ impl Gpus {
             count_devices(devices, "nvidia"),
             devices.join("kfd").exists(),
         );
+        // Whether `nvidia-smi` is in `PATH`.
         let has_nvidia_program = || {
             std::env::split_paths(&variable("PATH").unwrap_or_default())
                 .any(|dir| dir.join("nvidia-smi").exists())

@@ -53,8 +53,8 @@ impl OverlayRule {
     }
 }
 
-/// Remembers which kind of isolation a slot's supervisors actually obtained for each
-/// `UserNamespace` setting.
+/// Remembers which confinement (the namespaces that isolate a task) a slot's supervisors obtained
+/// for each `UserNamespace` setting. A supervisor may get less than it asks for.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct KnownConfinements {
     as_configured: Option<Confinement>,
@@ -71,7 +71,9 @@ impl KnownConfinements {
     /// wants `namespace`.
     ///
     /// A supervisor with a plain mount namespace can already mount overlays, so it is always kept.
-    /// Any other supervisor is kept only if a new supervisor is known to get the same confinement.
+    /// Any other supervisor is replaced, unless that is known to change nothing. For example, if
+    /// the host forbids user namespaces, asking again for `ForOverlay` would give the same
+    /// confinement.
     pub fn needs_new_supervisor(&mut self, namespace: UserNamespace, current: Confinement) -> bool {
         current != Confinement::MountNamespace && *self.entry_mut(namespace) != Some(current)
     }

@@ -59,8 +59,8 @@ const IGNORE_JOB: [(&str, &str); 5] = [
 #[derive(Debug, Default)]
 pub(super) struct Launchers {
     pub is_in_job: bool,
-    /// A directory with an `srun` wrapper that starts its step on this node, alongside other tasks'
-    /// steps.
+    /// A directory with a wrapper for `srun`. Each `srun` call starts a Slurm job step, and the
+    /// wrapper keeps that step on this node, alongside the steps of other tasks.
     srun_dir: Option<TempDir>,
 }
 

@@ -1,5 +1,5 @@
-//! Decides which of a worker's tasks get restricted file access, so that tasks from invited
-//! submitters cannot read the worker's keys (guarantee P8).
+//! Decides which of a worker's tasks get restricted file access, so that other people's tasks
+//! cannot read the worker's keys.
 
 use std::sync::Arc;
 
@@ -11,13 +11,14 @@ use muster_proto::task::Template;
 #[derive(Clone, Debug)]
 pub struct TaskProtection {
     pub access: Arc<FileAccess>,
-    /// The person whose account runs the worker, if known. That person's tasks are restricted only
-    /// under `Protection::Confined`.
+    /// The person whose account runs the worker, if known. That person's tasks are exempt, except
+    /// under `Protection::Confined`, which restricts all tasks.
     pub own_person: Option<String>,
 }
 
 impl TaskProtection {
-    /// Returns the restrictions for tasks that use `template`, or `None` if they are unrestricted.
+    /// Returns the restrictions for a task, or `None` if it is unrestricted. `template` holds the
+    /// task's settings, including who submitted it.
     pub(super) fn access_for(&self, template: &Template) -> Option<Arc<FileAccess>> {
         let is_limited = match self.access.protection {
             Protection::None => false,

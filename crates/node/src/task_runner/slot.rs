@@ -63,7 +63,8 @@ struct SupervisorConnection {
     buffer: Vec<u8>,
     /// Buffer for encoded requests.
     frame: Vec<u8>,
-    /// The `SharedSpec` last sent to the supervisor.
+    /// The settings that consecutive runs share, as last sent to the supervisor. They are only
+    /// resent when they change.
     shared: Arc<SharedSpec>,
     /// Runs that the supervisor was given and has not reported as finished.
     runs: VecDeque<AssignedRun>,
@@ -142,8 +143,8 @@ impl SlotTask {
         match self.connect(namespace).await {
             Ok((stream, server, confinement)) => {
                 self.confinements.record(namespace, confinement);
-                // Reset the reported size, because a new supervisor removes its predecessor's input
-                // copies.
+                // A supervisor keeps copies of inputs for later runs. A new supervisor removes its
+                // predecessor's copies, so report that they now take 0 bytes.
                 self.report_copy_bytes(0).await;
                 let connection = supervisor.insert(SupervisorConnection {
                     stream,
@@ -302,8 +303,8 @@ impl SlotTask {
         self.event_sender.send(ended).await.map_err(|_| RunnerGone)
     }
 
-    /// Determines whether a supervisor died because of a host problem or because of its task.
-    /// `server` identifies the fork server that started it.
+    /// Determines why a supervisor died: `DiskFull` or `HostFault` if the host has a problem, and
+    /// otherwise `WorkerFault`, which the task may have caused.
     async fn diagnose_supervisor_death(&self, server: u32) -> Loss {
         let fork_server = Arc::clone(&self.fork_server);
         match self

@@ -93,8 +93,8 @@ impl BaseEnv {
     }
 }
 
-/// Returns the settings shared by all attempts with the template of `start`. `gpus` holds the
-/// variables that select their GPUs.
+/// Returns the settings shared by all attempts that have the same template (the common options of
+/// one submission) as `start`. `gpus` holds the variables that select their GPUs.
 pub(super) fn shared_spec(
     start: &StartRun,
     base_env: &BaseEnv,
@@ -122,8 +122,9 @@ pub(super) fn shared_spec(
     };
     binding::confine(&mut shared.environment, &start.cpus);
     binding::confine(&mut shared.user_environment, &start.cpus);
-    // Muster's `sbatch` emulation provides its own `srun`, so its jobs do not get the wrapper
-    // around Slurm's `srun`.
+    // Put the wrapper that keeps Slurm's `srun` on this node into `PATH`. Skip tasks that were
+    // submitted through Muster's `sbatch` emulation (`batch_job` is set), because the emulation
+    // provides its own `srun`.
     if start.template.batch_job.is_none() {
         base_env.launchers.extend_path(&mut shared.environment);
         base_env.launchers.extend_path(&mut shared.user_environment);

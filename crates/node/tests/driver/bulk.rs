@@ -23,6 +23,7 @@ async fn small_and_large_files_transfer_in_both_directions() {
     let (to_worker, ..) = master.expect_link_up().await;
     let (to_master, ..) = worker.expect_link_up().await;
 
+    // `pattern(seed, length)` generates contents: 600 small files, then three of 1 MiB or more.
     let mut files: Vec<Vec<u8>> = (0..600).map(|n| pattern(n, n * 7)).collect();
     files.push(pattern(1, 3 << 20));
     files.push(pattern(2, (1 << 20) + 1));
@@ -109,6 +110,8 @@ async fn only_users_may_upload_and_contents_must_match_their_digest() {
     let user = world.dial(Role::User, "u", &master, LinkKind::Bulk).await;
     let worker = world.dial(Role::Worker, "w", &master, LinkKind::Bulk).await;
     let (small, large) = (pattern(1, 1_000), pattern(2, 2 << 20));
+    // Below, `query_stored` gives 0 for a missing file and 1 for a stored file. `put` gives
+    // `Some(1)` on success.
     let digests = vec![digest_of(&small), digest_of(&large)];
 
     assert_eq!(
@@ -143,10 +146,14 @@ async fn malformed_request_resets_its_stream_but_not_the_connection() {
     };
     let oversized_request = [&u32::to_le_bytes(40_000)[..], &[0; 40_000]].concat();
     for bytes in [
+        // A request starts with its length in four bytes. The first two requests are too long.
         u32::MAX.to_le_bytes().to_vec(),
         oversized_request,
+        // An unknown kind of request.
         vec![4, 0, 0, 0, 9, 9, 9, 9],
+        // A list that claims to have `u32::MAX` entries.
         vec![6, 0, 0, 0, 0, 0xff, 0xff, 0xff, 0xff, 0x0f],
+        // Uploads with invalid file sizes.
         put_request(1 << 63),
         put_request(OUTPUT_BYTES_MAX + 1),
         put_request(ABSENT),

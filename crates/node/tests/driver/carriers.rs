@@ -1,9 +1,10 @@
 //! Tests large transfers through a simulated firewall that blocks UDP, or cuts or corrupts TCP
 //! streams.
 //!
-//! The received bytes must always equal the sent bytes. The firewall's counters show which
-//! transport carried them. Both ends see the firewall at `NEARBY_HOST`, so their choice of the
-//! transport does not depend on a measured round-trip time.
+//! Large files travel over separate TCP streams if the peer is nearby, and otherwise over QUIC.
+//! Both ends see the firewall at the address `NEARBY_HOST`, which counts as nearby whatever the
+//! round-trip time is. The received bytes must always equal the sent bytes, and the firewall counts
+//! how many went over TCP.
 
 use std::fs;
 use std::net::SocketAddr;

@@ -97,6 +97,7 @@ async fn outcome_is_delivered_once_across_master_restarts() {
     let all = vec![(TaskId(1), TaskId(3))];
     let mut outcome_stream = client.watch(all.clone()).await.expect("a watch");
     expect_watch(&mut master, link, &all).await;
+    // Tasks 1 and 2 have ended, and one task is unfinished.
     send_outcomes(&master, link, &[1, 2], 1).await;
     assert_eq!(
         next_outcomes(&mut outcome_stream).await,
@@ -354,6 +355,7 @@ async fn next_outcomes(outcome_stream: &mut OutcomeStream) -> (Vec<u64>, u64) {
     (tasks.collect(), outcomes.open)
 }
 
+/// Returns the settings that all tasks of a submission share.
 fn template() -> Template {
     Template {
         command: Command::Noop,

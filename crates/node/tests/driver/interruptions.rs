@@ -1,4 +1,4 @@
-//! Tests that an interrupted transfer resumes where it stopped (guarantee X3).
+//! Tests that an interrupted transfer resumes where it stopped.
 //!
 //! A relay passes the receiver's requests to a real sender, and cuts off the replies after an exact
 //! number of bytes. It counts stream bytes instead of packets, so QUIC retransmissions on a busy
@@ -42,7 +42,8 @@ async fn repeatedly_interrupted_transfer_resends_little_data() {
     }
     relay.serve_rest(&world, &mut receiver).await;
 
-    // Each cut loses the group that it interrupts, and the next request repeats a few hashes.
+    // Allow two extra groups for each of the five cuts, because a cut loses the group that it
+    // interrupts, and the next request repeats a few hashes.
     let bytes_max = WIRE_BYTES + 5 * 2 * GROUP_BYTES;
     assert!(relay.sent_bytes <= bytes_max, "{}", relay.sent_bytes);
 }
@@ -53,6 +54,7 @@ async fn a_receiver_that_dies_in_the_last_percent_resumes_there() {
     let mut relay = Relay::start(&world, &contents).await;
     let (first, _control) = start_receiver(&world, "first", relay.digest).await;
     let link = connect(&world, &first).await;
+    // Because of the hashes, `FILE_BYTES` on the wire carry only about 99.6 % of the file.
     let _open_reply = relay.serve_until(&link, FILE_BYTES).await;
     let store = world.dir.path().join("master-first");
     let partial = store.join("partial").join(relay.digest.to_string());
@@ -71,6 +73,7 @@ async fn a_receiver_that_dies_in_the_last_percent_resumes_there() {
     let (mut second, _control) = start_receiver(&world, "second", relay.digest).await;
     relay.serve_rest(&world, &mut second).await;
 
+    // The last percent, plus a margin of 1 MiB.
     let bytes_max = WIRE_BYTES / 100 + (1 << 20);
     assert!(relay.sent_bytes <= bytes_max, "{}", relay.sent_bytes);
 }

@@ -21,7 +21,9 @@ use quinn::{ReadExactError, RecvStream, SendStream};
 use super::toy::{Node, World, digest_of, pattern, store_bytes};
 
 /// A test case: its name, the file size, a function that corrupts the correct reply, and the
-/// expected fetch result.
+/// expected fetch result. A reply is a length followed by the bytes, and the special length
+/// `ABSENT` means that the peer lacks the file. A large file is sent in parts, with hashes (proofs)
+/// that verify each part.
 type BadReplyCase = (&'static str, usize, fn(&mut Reply), FetchResult);
 
 /// A hostile peer's reply to a file request.
@@ -412,7 +414,8 @@ fn encode_put(digest: Digest, parts: &[&[u8]]) -> Vec<u8> {
     [BulkRequest::Put(vec![digest]).encode(), parts.concat()].concat()
 }
 
-/// A test case: its name, and a function that replaces the user's file after it was hashed.
+/// A test case: its name, and a function that replaces the user's file after it was hashed. The
+/// function gets the file's path and the path of the `ProtectedTree`.
 type FileChangeCase = (&'static str, fn(&Path, &Path));
 
 #[tokio::test]

@@ -96,8 +96,8 @@ async fn a_frame_that_waits_for_a_record_is_sent_when_the_record_is_durable() {
     master.stop().await;
 }
 
-/// No new submission succeeds while the journal cannot be written (guarantee M6). A submission that
-/// was accepted earlier is not refused when it is resent.
+/// No new submission succeeds while the journal cannot be written. A submission that was accepted
+/// earlier is not refused when it is resent.
 #[tokio::test]
 async fn submit_is_refused_while_the_journal_fails() {
     let world = World::new();
@@ -225,6 +225,7 @@ async fn a_peer_that_violates_the_protocol_is_closed_and_others_are_not() {
     let mut good = world.connect_raw(Role::Worker, "good", &master).await;
     let (good_link, ..) = master.expect_link_up().await;
 
+    // A frame starts with its length (bytes 0 to 3) and its type (bytes 4 and 5).
     let mut long = encoded(&child_frame(1));
     long[..4].copy_from_slice(&u32::MAX.to_le_bytes());
     let mut unknown = encoded(&child_frame(1));
@@ -266,6 +267,7 @@ async fn a_peer_that_violates_the_protocol_is_closed_and_others_are_not() {
 async fn incompatible_versions_are_refused() {
     let world = World::new();
     let mut master = world.master();
+    // `VERSIONS` is (oldest, newest) supported. One range is too old, and the other too new.
     for (oldest, newest) in [(0, 0), (VERSIONS.1 + 1, VERSIONS.1 + 6)] {
         let link = world
             .dial(Role::Worker, "w", &master, LinkKind::Control)

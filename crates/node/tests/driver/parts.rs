@@ -16,8 +16,8 @@ use tokio::time::sleep;
 
 use super::toy::{Node, NodeOptions, World, free_address, pattern, store_bytes};
 
-/// When a receiver detects that a file is corrupt, the sender deletes its copy and tells its own
-/// state machine that the file is missing (guarantee X5).
+/// When a file turns out to be corrupt, the sender deletes its copy and tells its own state machine
+/// that the file is missing.
 #[tokio::test]
 async fn corrupt_contents_are_found_removed_and_reported() {
     // The smaller size is sent over QUIC, and the larger over TCP.
@@ -53,6 +53,8 @@ async fn check_corrupt_contents(large_size: usize) {
     for digest in [never_sent, already_sent, small] {
         flip_bit(&master.store.path(digest), 600);
     }
+    // `Absent` means that the master noticed the damage before it sent the file. `Failed` means
+    // that the damage was only noticed during the transfer.
     for (digest, length, expected) in [
         (never_sent, large_size, FetchResult::Absent),
         (already_sent, large_size, FetchResult::Failed),
@@ -77,6 +79,7 @@ async fn truncated_partial_contents_are_received_again() {
     let bytes = pattern(6, 4 << 20);
     let digest = store_bytes(&master.store, &bytes);
     let dir = world.dir.path().join("worker-w");
+    // Damage first the partial download itself, and then the `.pairs` file with its hashes.
     for suffix in ["", ".pairs"] {
         let mut worker = world.worker("w", &master);
         let (link, ..) = worker.expect_link_up().await;
@@ -90,7 +93,7 @@ async fn truncated_partial_contents_are_received_again() {
 }
 
 /// A worker receives the start of a file before its foreman has the end, and the file crosses the
-/// wide-area link only once (guarantee X6).
+/// link from the master to the foreman only once.
 #[tokio::test]
 async fn contents_are_served_while_they_arrive() {
     let world = World::new();
@@ -131,6 +134,7 @@ async fn contents_are_served_while_they_arrive() {
 
     let partial = world.dir.path().join("worker-w/partial");
     let arriving = partial.join(digest.to_string());
+    // Wait until the worker has created the file for its partial download.
     while fs::metadata(&arriving).map_or(0, |metadata| metadata.permissions().mode() & 0o600) == 0 {
         sleep(Duration::from_millis(1)).await;
     }

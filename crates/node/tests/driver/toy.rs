@@ -231,7 +231,7 @@ impl World {
             .await
     }
 
-    /// Like `raw`, but dials `address`, which may be a proxy.
+    /// Like `connect_raw`, but dials `address`, which may be a proxy.
     pub async fn connect_raw_at(
         &self,
         role: Role,

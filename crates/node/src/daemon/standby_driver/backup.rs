@@ -257,6 +257,7 @@ fn read_contents(items: &mut ItemReader<impl Read>) -> io::Result<BackupContents
 /// Returns the files that a complete backup must contain: the submitted inputs of unfinished tasks,
 /// and the outputs of undelivered results.
 fn needed_files(state: &DurableState) -> BTreeSet<Digest> {
+    // A template holds the settings and input files that several tasks share.
     let shared = state
         .templates
         .values()

@@ -20,11 +20,12 @@ pub(in crate::daemon) enum CopyRole {
     Alone,
     /// A primary whose standby may be in sync, or may have taken over.
     Paired,
-    /// A standby's copy. The mirror id is `None` if a snapshot was interrupted.
+    /// A standby's copy. The mirror id identifies the stream of journal records that the copy
+    /// follows. It is `None` if the initial snapshot was interrupted.
     Mirror(Option<MirrorId>),
-    /// A primary that has been replaced; the string gives the reason. A replaced primary must not
-    /// start again, because each start raises the epoch, and the higher epoch would displace the
-    /// new primary.
+    /// A primary that has been replaced; the string gives the reason. It must not start again: each
+    /// start raises a master's epoch (its generation number), and the master with the highest epoch
+    /// wins, so the old primary could displace the new primary.
     Replaced(String),
 }
 

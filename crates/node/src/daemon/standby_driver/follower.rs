@@ -141,7 +141,9 @@ impl Follower {
         let (Reply::Mirror(start), true) = (reply, link.peer().name == self.project) else {
             return Err(MirrorError::NoPrimary);
         };
-        // The local position is only valid if the primary continues the same mirror.
+        // A mirror id identifies one snapshot and the journal records that follow it. If the
+        // primary replies with the id that this standby has stored, it continues after the last
+        // durable record. Otherwise it starts over with a new snapshot.
         let durable = position
             .filter(|position| position.mirror == start.mirror)
             .map(|position| position.durable);

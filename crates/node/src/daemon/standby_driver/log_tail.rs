@@ -24,6 +24,7 @@ pub(super) struct LogTail {
 
 #[derive(Deserialize)]
 struct NumberedLine {
+    /// The sequence number of the journal record that the log line describes.
     lsn: Lsn,
 }
 

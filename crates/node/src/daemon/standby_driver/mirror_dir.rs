@@ -19,7 +19,8 @@ use crate::daemon::{DaemonError, event_log, state};
 pub(super) struct MirrorDir {
     writer: StateWriter,
     role: RoleFile,
-    /// The master id and epoch in the journal, or `None` if the journal is empty.
+    /// The master id and the epoch (a number that grows with each start of the master) in the
+    /// journal, or `None` if the journal is empty.
     journal_identity: Option<(MasterId, Epoch)>,
     /// Whether this process has verified the stored files, which a power cut may have damaged.
     is_verified: bool,
@@ -95,9 +96,10 @@ impl MirrorDir {
                 ));
             }
             let is_mirror = matches!(self.role.role(), CopyRole::Mirror(_));
-            // Keep the local state if it may have tasks that the primary lacks. That is possible if
-            // the primary was later started from a copy such as a backup, or if this directory
-            // served a primary of its own in the same epoch.
+            // Archive the local state if it may have tasks that the primary lacks. Suppose the
+            // local epoch is 5. The primary may have been restored from an old backup in epoch 7
+            // (`copy_epoch`). Or it is also in epoch 5, while this directory belonged to a second
+            // primary that accepted its own tasks.
             if epoch < start.copy_epoch || epoch == start.epoch && !is_mirror {
                 self.archive_state(epoch)?;
             }

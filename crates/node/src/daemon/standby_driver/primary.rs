@@ -68,6 +68,7 @@ pub(super) struct PrimaryContext {
     pub project: String,
     pub store: Arc<ContentStore>,
     pub master: MasterId,
+    /// The master's generation number, which grows with each restart or take-over.
     pub epoch: AtomicU32,
     /// The epoch at which the master last started from a copy of its state, such as a backup.
     pub copy_epoch: Epoch,
@@ -254,8 +255,8 @@ impl PrimaryTasks {
             return false;
         }
         let replaced = CopyRole::Replaced(successor.to_string());
-        // Keep the `Paired` role, so that the next start consults the catalog and rejoins as the
-        // standby.
+        // A primary that had a standby keeps its `Paired` role, so that its next start consults the
+        // catalog and rejoins as the standby.
         self.context
             .change_role(|role| {
                 if *role == CopyRole::Paired {
@@ -315,7 +316,8 @@ async fn run_jobs(
             context.change_role(|_| CopyRole::Alone).await;
             continue;
         };
-        // Save the `Paired` role before the catalog lists a standby that could take over.
+        // Record on disk that this primary has a standby (`Paired`) before the catalog lists that
+        // standby. After a crash, the primary then knows that it must check for a take-over.
         let names_standby =
             matches!(&call, CatalogCall::Swap { record, .. } if record.standby.is_some());
         let answer = if names_standby && !context.change_role(|_| CopyRole::Paired).await {
@@ -466,6 +468,7 @@ impl PrimaryDriver {
             PrimaryOutput::BeginMirror(link, mirror) => {
                 state.is_standby_denied = false;
                 state.backlog = Some(Backlog::after(state.last));
+                // The standby's host, its state, and the last record that it has confirmed.
                 state.standby = self
                     .links
                     .get(&link)

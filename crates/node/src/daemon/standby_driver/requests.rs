@@ -130,6 +130,7 @@ impl Connection {
                 return self.identify(send_stream, recv_stream).await;
             }
             (CopyRequest::Backup, Role::User) => return self.serve_backup(send_stream).await,
+            // A deputy is a standby host whose user may act for the project's owner.
             (CopyRequest::Backup, Role::Submitter) if self.context.feed.is_deputy(&self.link) => {
                 return self.serve_backup(send_stream).await;
             }
@@ -302,7 +303,7 @@ impl Connection {
             let current = context.settings().clone();
             let mut new = current.clone();
             change(&mut new);
-            // A deputy (a host whose user may act for the owner) must be an allowed standby host.
+            // A host that may no longer run a standby also stops being a deputy.
             new.deputies.retain(|key| new.standby_hosts.contains(key));
             if new.standby_hosts.len() > STANDBY_HOSTS_MAX {
                 return Err(CopyRefusal::TooManyHosts);
@@ -431,7 +432,8 @@ impl Connection {
         // Raise the priority, so that signals do not queue behind a large file.
         send_stream.set_priority(1).ok();
         let was_allowed = self.is_allowed_standby();
-        // A host that was admitted by the authority key is not on the list, so cannot be removed.
+        // `was_allowed` is false for a host that was admitted because it holds the authority key.
+        // Such a host was never on the allowed list, so changes to the list do not end this loop.
         while self.is_allowed_standby() || !was_allowed {
             let signal = match timeout(HEARTBEAT_INTERVAL, commands.recv()).await {
                 Ok(None) => break,

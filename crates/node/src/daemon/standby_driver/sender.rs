@@ -75,8 +75,8 @@ impl Sender<'_> {
     ) -> io::Result<(Lsn, BTreeSet<Digest>)> {
         let (records, last) = self.read_journal()?;
         self.send_settings()?;
-        // It is safe to skip files that were deleted after the journal was read, because a later
-        // record has released them.
+        // A file may have been deleted since the journal was read. Skipping it is safe, because the
+        // master only deletes a file after a newer journal record has made the file unnecessary.
         let mut sent = BTreeSet::new();
         for stored in self.context.store.list() {
             let digest = match stored {

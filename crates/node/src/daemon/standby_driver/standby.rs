@@ -123,6 +123,7 @@ async fn drive(
         }
         machine.handle(clock.now(), input, &mut outputs);
         for output in outputs.drain(..) {
+            // The only other output is the promotion to primary.
             let StandbyOutput::Catalog(call) = output else {
                 return;
             };

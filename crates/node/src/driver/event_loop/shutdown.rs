@@ -59,6 +59,6 @@ impl<M, L, E, C, H> Driver<M, L, E, C, H> {
 
 /// How long shutdown waits for the link tasks to finish.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// How long shutdown waits for the journal. With a drain timeout of 8 seconds, the process exits
-/// within 10 seconds of SIGTERM (guarantee D2).
+/// How long shutdown waits for the journal. Together with the drain timeout of 8 seconds and
+/// `CLOSE_TIMEOUT`, this keeps the promise that a process exits within 10 seconds of SIGTERM.
 const JOURNAL_CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
