@@ -17,7 +17,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Definition, Job, Pool, WallMs};
 
-/// Evidence that the pool cannot start workers outside a list of excluded hosts.
+/// Evidence that the pool cannot serve the tasks that exclude certain hosts: either the workers
+/// that it started stayed idle, or the batch system refused a job that excluded those hosts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct UnservedExclusion {
     /// The host names that the tasks exclude.
@@ -26,7 +27,7 @@ pub(crate) struct UnservedExclusion {
     host: Option<String>,
     /// The jobs whose workers stayed idle.
     idle_jobs: BTreeSet<u64>,
-    /// The batch system's message, if it rejected a job that excluded these hosts.
+    /// The batch system's message, if it refused a job that excluded these hosts.
     refusal: Option<String>,
     /// When this entry expires.
     until_ms: WallMs,
@@ -47,6 +48,7 @@ impl Pool {
             let is_idle = job.connected_ms.is_some() && job.live.idle_since_ms.is_some();
             let would_fit = |tasks: &&WaitingTasks| {
                 let mut copy = [(*tasks).clone()];
+                // A trial on a copy: could one worker of this job run any of these tasks?
                 self.subtract_runnable_tasks(now, definition, job, 1, &mut copy) > 0
             };
             let groups_with_exclusions = waiting
@@ -118,7 +120,8 @@ impl Pool {
                 .any(|exclusion| exclusion.idle_jobs.iter().any(is_this_job))
     }
 
-    /// Returns the entries that apply to `tasks`: those whose hosts `tasks` all exclude.
+    /// Returns the entries that apply to `tasks`. For example, if the pool cannot serve tasks that
+    /// exclude `node7`, it cannot serve tasks that exclude both `node7` and `node8` either.
     fn unserved_for(&self, tasks: &WaitingTasks) -> impl Iterator<Item = &UnservedExclusion> {
         (self.unserved.iter()).filter(|exclusion| {
             exclusion
@@ -164,13 +167,12 @@ impl Pool {
     }
 }
 
-/// A worker's host is assumed to be excluded once the worker has idled for a while beside tasks
-/// that would fit it. These constants bound that delay, which must be shorter than the worker's
-/// idle timeout.
+/// Bounds on how long a worker must stay idle, while tasks that fit it wait, before its host is
+/// assumed to be excluded. This time must be shorter than the worker's idle timeout.
 const IDLE_MIN_MS: u64 = 2_000;
 const IDLE_MAX_MS: u64 = 10_000;
 /// How long an exclusion inferred from idle workers is remembered, because the cluster may change.
 const IDLE_EXCLUSION_TTL_MS: u64 = 6 * 3_600_000;
-/// How long a rejection is remembered. This is short because a retry costs no allocation.
+/// How long a refusal is remembered. This is short because a retry uses no compute time.
 const REFUSAL_TTL_MS: u64 = 5 * 60_000;
 const UNSERVED_MAX: usize = 256;

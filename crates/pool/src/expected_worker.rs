@@ -69,6 +69,7 @@ impl Pool {
                 request: job.request(),
                 limits: limits.clone(),
             };
+            // One sample describes a named host, whereas the nodes of a batch system may differ.
             let samples_max = if sample.host.is_some() {
                 1
             } else {
@@ -121,8 +122,8 @@ impl Pool {
         let tasks_per_gpu =
             u64::from(WHOLE_GPU / tasks.request().milli_of_each_gpu()).min(tasks.count);
         let by_gpus = u64::from(gpus.unwrap_or(0) / task.gpus) * tasks_per_gpu;
-        // Cores limit GPU tasks only if the user fixed their number. Otherwise the job requests
-        // enough.
+        // Cores limit the number of GPU tasks only if the user fixed the job's core count.
+        // Otherwise the job requests as many cores as the tasks need.
         let has_fixed_cores =
             definition.cores_milli.is_some() || definition.job_shape().fixes_cores;
         by_gpus
@@ -192,12 +193,12 @@ impl Prediction<'_> {
         } else {
             self.amount(|shape| shape.gpus.into())
         };
+        // An unknown amount (`None`) is assumed to be enough. The prediction is a guess if it
+        // relies on that, for example if the tasks need memory and the worker's memory is unknown.
         self.is_guess |= cores.is_none()
             && (task.cores_milli > 1_000 || self.definition.nodes.is_some())
             || memory.is_none() && task.memory_bytes > 0
             || gpus.is_none() && task.gpus > 0;
-        // Unknown amounts are assumed to suffice. That made the prediction a guess above if the
-        // tasks depend on such an amount.
         let to_u32 = |amount: u64| u32::try_from(amount).unwrap_or(u32::MAX);
         Resources {
             cores_milli: cores.map_or(
@@ -266,12 +267,14 @@ impl Prediction<'_> {
             .time_limit_ms
             .or(self.definition.time_limit_ms)
             .map(Span::millis);
+        // Subtract the assumed start-up time, which is at most 1/20 of the limit.
         let from_limit = limit.map(|limit| usable_time(limit) - START_TIME.min(Span(limit.0 / 20)));
         let same_request = self
             .samples
             .iter()
             .filter(|sample| sample.request.time_limit_ms == self.request.time_limit_ms);
-        // Subtract a margin, because the next worker may take a little longer to start.
+        // Subtract a margin of half the assumed start-up time, because the next worker may take a
+        // little longer to start.
         let time_with_margin = |sample: &&Sample| {
             sample.limits.time.map_or(UNLIMITED, |time| {
                 time - Span(START_TIME.0.min(time.0 / 20) / 2)

@@ -53,12 +53,13 @@ impl Pool {
                 .max(self.worker_slots.saturating_mul(1_000)),
         );
         // Guess a run time for tasks that have no estimate yet. The longer no task finishes, the
-        // longer the tasks probably are. After a wait of half the start-up time, the guess equals
-        // the start-up time. The growth is quadratic so that the pool stays small in the first
-        // seconds, before even short tasks could have reported a run time.
+        // longer the tasks probably are. With a start-up time of 60 s, the guess is 0.6 s after a
+        // wait of 3 s, and 60 s after a wait of 30 s. It rises slowly at first so that the pool
+        // stays small until short tasks have had time to report their run time.
         let guessed_run_ms = (2 * now.saturating_sub(since_ms)).saturating_pow(2) / startup_ms;
         let useful_jobs = waiting.iter().map(|tasks| {
             let run_ms = if tasks.is_estimate {
+                // `span` is the estimated run time, in microseconds.
                 tasks.span.0 / 1_000
             } else {
                 guessed_run_ms

@@ -1,5 +1,8 @@
-//! The state of one of a pool's batch jobs, which runs one worker on each of its nodes. Also
-//! accounts for the job's time and for the core and GPU time that it is charged for ("paid").
+//! The state of one of a pool's batch jobs, which runs one worker on each of its nodes.
+//!
+//! Also tracks how the job's time was spent, and its *cost*: the core and GPU time that the user
+//! pays for. The cost is estimated from the clock, and topped up from the run time in each
+//! *listing* (the batch system's list of jobs, such as the output of `squeue`).
 
 use muster_proto::Resources;
 use muster_proto::Span;
@@ -97,8 +100,8 @@ pub(crate) struct LiveJob {
     pub is_half_idle: bool,
     /// When the running job became idle.
     pub idle_since_ms: Option<WallMs>,
-    /// Since when the job has been idle although waiting tasks would fit it. Only tasks that
-    /// exclude some hosts count, because the job's host may be among those.
+    /// Since when the job has been idle while tasks that fit it, but exclude some hosts, have been
+    /// waiting. A long time suggests that the job runs on one of those hosts.
     pub passed_over_ms: Option<WallMs>,
     /// When the job's workers last had tasks or newly connected.
     pub active_ms: WallMs,
@@ -236,12 +239,16 @@ impl Job {
         }
     }
 
-    /// Returns what the job has cost since the last call. `slots` is the sum of its connected workers' slots.
+    /// Estimates what the job has cost since it was last charged. `slots` is the sum of its
+    /// connected workers' slots, or `None` if no worker is connected.
     ///
-    /// A running job without connected workers is usually not charged here, because the batch
-    /// system lists a job for a while after its workers have left. That time is charged if the
-    /// workers return. The exception is a job that is still starting, unless `take_uncounted_cost`
-    /// already charges it from the listings.
+    /// A job that seems to run but has no connected worker is charged only while it starts up. It
+    /// is not charged if:
+    ///
+    /// - its workers have left or a listing has omitted it, because it has probably ended. (A batch
+    ///   system lists a job for a while after its workers have left.) If the workers return, the
+    ///   gap is charged then.
+    /// - the listings show its cores, because `take_uncounted_cost` then charges it.
     pub(crate) fn take_new_cost(
         &mut self,
         now: WallMs,
@@ -301,7 +308,8 @@ impl Job {
             gpu_time: total.gpu_time - self.paid.gpu_time,
             ..Usage::default()
         };
-        // Advance by the wall time that `unpaid` stands for, so that it is not charged again.
+        // Keep `take_new_cost` from charging the same period again. For example, 40 core-seconds on
+        // 4 cores advance `paid_until_ms` by 10 s. `core_time` is in microseconds.
         self.paid_until_ms =
             now.min(self.paid_until_ms + unpaid.core_time.0 / 1_000 / u64::from(cores.max(1)));
         (self.paid, self.granted_cores) = (self.paid.plus(unpaid), cores);

@@ -1,10 +1,10 @@
 //! Determines why the batch system ended a job, for example because of a time limit. A master needs
-//! the cause to fail a task that can never finish in a job, and to say why (guarantee S2).
+//! the cause to fail a task that can never finish in a job, and to say why.
 //!
 //! When a job loses its workers, the pool opens an *inquiry*: it repeatedly looks for the cause in
-//! the job list, the job's output and the batch system's accounting. The *keeper*, the thread that
-//! runs the pool's commands, reads the output and the accounting. If no cause is found and two jobs
-//! lasted equally long, the pool assumes a time limit.
+//! the job list, the job's output and the batch system's accounting. The pool does no IO, so its
+//! caller reads the output and the accounting. If no cause is found and two jobs lasted equally
+//! long, the pool assumes a time limit.
 
 use std::collections::BTreeMap;
 
@@ -38,7 +38,7 @@ struct Inquiry {
     checks_since_stop: u32,
 }
 
-/// A job whose end the keeper should investigate.
+/// A job whose output and accounting record the caller should search for the cause of its end.
 #[derive(Clone, Debug)]
 pub struct JobToInvestigate {
     /// The number in the job's name.
@@ -181,9 +181,9 @@ impl Pool {
         {
             let finding = (JobEndCause::TimeLimit, now);
             self.ends.causes.insert(number, finding);
-            // The master fails a task after two time limit reports. Report the previous job too
-            // only if the pool cannot request more time. Otherwise the task would fail before it
-            // got a longer job.
+            // The master fails a task once two of its jobs are reported to have hit a time limit.
+            // If the pool can request a longer job, report only this job, so that the task gets
+            // another try. If it cannot, report the previous job too, so that the task fails now.
             if !definition.may_ask_for_time() {
                 self.ends.causes.entry(previous_job).or_insert(finding);
             }

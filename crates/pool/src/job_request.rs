@@ -37,7 +37,8 @@ impl JobRequest {
         // `user_options.fixes_*` means that the user's own batch options already set that resource.
         // The request then leaves the resource at 0.
         let (task, user_options) = (&tasks.resources, definition.job_shape());
-        // Tasks that share a GPU run in one job.
+        // Tasks that share a GPU run in one job, for example four tasks that each need a quarter of
+        // a GPU. For all other tasks, this is 1.
         let tasks_per_gpu = u64::from(WHOLE_GPU / tasks.request().milli_of_each_gpu())
             .min(tasks.count)
             .max(1);
@@ -60,7 +61,8 @@ impl JobRequest {
             } else {
                 needed_cores_milli
             });
-        // The number of tasks that will run at once, each of which needs its own memory and disk.
+        // The number of tasks that need memory and disk at the same time. It can exceed
+        // `concurrency`: for example, a job with 8 cores runs four 2-core tasks.
         let parallel_tasks = u64::from(
             cores_milli
                 .checked_div(task.cores_milli)
@@ -119,8 +121,8 @@ impl JobRequest {
         }
     }
 
-    /// Returns variants of this request, longest time limit first, for a task that is only known to
-    /// need more than `needed_ms`.
+    /// Returns three variants of this request, with time for 4, 2 and 1 times `needed_ms`. They are
+    /// meant for a task that is only known to run longer than `needed_ms`.
     pub(crate) fn with_longer_times(self, needed_ms: u64) -> [JobRequest; 3] {
         [4, 2, 1].map(|factor: u64| {
             let minutes = (needed_ms.saturating_mul(factor) + START_AND_EXIT_MS).div_ceil(60_000);

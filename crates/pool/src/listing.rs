@@ -79,6 +79,7 @@ impl Pool {
                 continue;
             }
             if let Some((job, (cores, run_time))) = self.jobs.get_mut(&number).zip(listed.granted) {
+                // Add the job's newly reported core and GPU time to the pool's total cost.
                 self.paid = self.paid.plus(job.take_uncounted_cost(
                     now,
                     definition.workers_per_job(),
@@ -101,6 +102,7 @@ impl Pool {
                 self.end(now, definition, number, reason);
             }
         }
+        // Forget the assumed limit on the number of jobs if the batch system now allows more.
         self.clear_exceeded_ceiling();
         self.is_empty = present.is_empty();
         self.expire_missing_jobs(now, definition, &present, &listing.silent_hosts);
@@ -108,8 +110,9 @@ impl Pool {
 
     /// Finds the number of a job that the batch system has renamed, by comparing job ids.
     ///
-    /// An id from before the pool's restart may have been reused. Such an id matches only if the
-    /// listed name is the job's previously listed name, or the name in the user's options.
+    /// While the pool was down, the batch system may have given a saved id to another job. So until
+    /// the id has been confirmed, the name must match too: either the name that an earlier listing
+    /// showed for the job, or the job name that the user set in the batch options.
     fn find_renamed(&self, definition: &Definition, listed: &ListedJob) -> Option<u64> {
         let is_in_options = || definition.given_job_name() == Some(&listed.name);
         let is_match = |job: &Job| {
@@ -137,6 +140,7 @@ impl Pool {
             self.record_event(now, number, JobChange::Found { time: job.time });
             self.jobs.insert(number, job);
         }
+        // `last` is the highest job number so far. New jobs must not reuse a listed number.
         self.last = self.last.max(number);
         let Some(job) = self.jobs.get_mut(&number) else {
             return;
@@ -200,8 +204,8 @@ impl Pool {
         }
         for number in missing_jobs {
             let job = self.jobs.get(&number);
-            // A job that never got past `Submitting` was refused. Back off only if there is an
-            // error message.
+            // A missing job that never got past `Submitting` was refused. If there is an error
+            // message, `record_refusal` also delays further submissions.
             let refusal = job.filter(|job| job.state == JobState::Submitting);
             match refusal.map(|job| job.reason.clone()) {
                 Some(reason) if reason.is_empty() => {

@@ -3,8 +3,9 @@
 //! [`Pool::plan`] starts from the waiting tasks:
 //!
 //! 1. `subtract_covered_tasks` subtracts what queued jobs and idle workers will take, so that no task gets two jobs.
-//! 2. `retire_jobs` drains the workers that must be replaced. `cancel_jobs` cancels the jobs that
-//!    are drained, queued for too long, unable to run tasks, or no longer needed.
+//! 2. `retire_jobs` stops giving tasks to workers that must be replaced. Their job is *drained*
+//!    once its tasks have finished. `cancel_jobs` cancels the jobs that are drained, queued for too
+//!    long, unable to run tasks, or no longer needed.
 //! 3. `submit_jobs` adds jobs for the remaining tasks, and then for the pool's minimum.
 //! 4. `is_list_due` decides whether to ask the batch system for its jobs.
 //!
@@ -33,8 +34,8 @@ pub struct PoolPlan {
 }
 
 impl Pool {
-    /// Decides what to do now. `waiting` lists, in scheduling order, the tasks that no other pool's
-    /// pending workers will take.
+    /// Decides what to do now. `waiting` lists the waiting tasks in scheduling order. The caller
+    /// has already subtracted the tasks for which other pools are starting workers.
     pub fn plan(
         &mut self,
         now: WallMs,
@@ -60,6 +61,7 @@ impl Pool {
         }
         self.retire_jobs(now, definition, &waiting);
         self.cancel_jobs(now, definition, &mut plan);
+        // Submit nothing during the back-off (`hold`) that follows a refused submission.
         if definition.desired == Desired::Running && !self.hold.is_blocking(now) && !self.is_spent {
             self.submit_jobs(now, definition, waiting, queued_max, &mut plan);
         }
@@ -110,7 +112,8 @@ impl Pool {
 
     fn cancel_jobs(&mut self, now: WallMs, definition: &Definition, plan: &mut PoolPlan) {
         let mut jobs_above_minimum = self.jobs.len().saturating_sub(definition.min_jobs());
-        // If other jobs have started, a late job does not indicate a problem with the batch system.
+        // A job is *late* if it has been queued for longer than `queue_time_ms`. A late job makes
+        // the pool back off, unless a connected worker shows that the batch system works.
         let has_workers = self.jobs.values().any(|job| job.connected_ms.is_some());
         let mut late_reason = None;
         // Go from newest to oldest, so that the jobs that have queued longest are the ones kept.
@@ -215,7 +218,8 @@ impl Pool {
     /// Returns whether one more job may be submitted.
     fn can_submit(&self, now: WallMs, definition: &Definition, queued_max: usize) -> bool {
         let queued = self.jobs.values().filter(|job| job.is_queued()).count();
-        // After a refusal, allow only one probe job until the batch system is known to work again.
+        // After a back-off ends, submit a single job as a probe. Further jobs wait until a worker
+        // has connected.
         let is_probe = |job: &Job| {
             self.hold.is_probing() && !job.has_connected && job.submitted_ms >= self.hold.until_ms
         };
@@ -259,6 +263,7 @@ impl Pool {
 
     fn add_job(&mut self, now: WallMs, definition: &Definition, mut job: Job) -> u64 {
         (job.stays_when_idle, job.needs_sample) = (self.is_below_minimum(definition), true);
+        // `last` is the highest job number so far.
         self.last += 1;
         self.jobs.insert(self.last, job);
         self.record_event(now, self.last, JobChange::Submitted);
@@ -321,6 +326,7 @@ impl Pool {
         };
         let hosts = hosts.iter().copied().filter(|host| {
             let avoided = self.avoided_hosts.get(*host);
+            // `drained_hosts` lists the hosts on which no worker should start.
             let is_drained = self.any_name_matches_host(&self.drained_hosts, host);
             !is_drained
                 && avoided.is_none_or(|until| *until <= now)
@@ -352,6 +358,7 @@ impl Pool {
             (false, true) => default_interval,
             (false, false) => SLOW_LIST_INTERVAL_MS,
         };
+        // `asked_ms` is the time of the last listing, or 0 to force one.
         let needs_listing = !self.jobs.is_empty() || is_being_removed || self.asked_ms == 0;
         // Do not list in a round that submits a job, because the job might not show up yet.
         let is_submitting = self.jobs.values().any(|job| {
@@ -392,8 +399,8 @@ impl Job {
                 && !self.stays_when_idle
                 && idle_ms >= Some(definition.idle_ms);
         }
-        // Without a worker, a job is useless if it is known to have failed while queued or
-        // connecting. So is an EC2 instance that should have connected or shut down by now.
+        // A job without a connected worker is useless in two cases: it has failed while queued or
+        // connecting, or it is an EC2 instance that should have connected or shut down by now.
         let is_instance = matches!(definition.system, BatchSystem::Ec2(_));
         (self.is_queued() || !self.connect_error.is_empty()) && !self.failure.is_empty()
             || is_instance && idle_ms >= Some(definition.parent_timeout_ms() + INSTANCE_START_MS)

@@ -54,14 +54,16 @@ pub struct Pool {
     pub warning: String,
     /// A warning that a job was allocated nodes on which no worker runs.
     pub unused_nodes: String,
-    /// The batch system's job limit, as inferred from refusals.
+    /// The *ceiling*: how many jobs the batch system accepts at once, as inferred from refusals.
     pub(crate) ceiling: Option<Ceiling>,
-    /// Host exclusion lists that jobs have failed to satisfy.
+    /// Evidence that the pool cannot serve tasks that exclude certain hosts, for example because
+    /// its jobs keep landing on those hosts.
     pub(crate) unserved: Vec<UnservedExclusion>,
     /// The causes of recent job terminations.
     #[serde(skip)]
     pub(crate) ends: JobEnds,
-    /// The back-off of each rejected request. Jobs with other requests are still submitted.
+    /// A separate back-off for each refused *request* (a job's resources and time limit). Jobs with
+    /// other requests are still submitted.
     pub(crate) request_holds: Vec<(JobRequest, SubmitBackoff)>,
     /// The resources that earlier workers offered, oldest first.
     pub(crate) samples: Vec<Sample>,
@@ -71,8 +73,8 @@ pub struct Pool {
     pub(crate) working_job: Option<WorkingJob>,
     /// The highest job number used so far.
     pub(crate) last: u64,
-    /// When the pool began to grow beyond its initial backlog of jobs. Reset whenever no tasks
-    /// wait.
+    /// Since when tasks have been waiting while jobs are known to work. The longer they wait, the
+    /// more jobs the pool may queue. Reset whenever no tasks wait.
     #[serde(skip)]
     pub(crate) growing_since_ms: Option<WallMs>,
     /// The slot count of the latest worker whose job did not request cores.
@@ -105,6 +107,7 @@ pub type BatchJobId = String;
 /// A job id, qualified by its cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JobId {
+    /// The batch system's id, not the number in the job's name.
     pub number: BatchJobId,
     /// The cluster that assigned the id, if the batch system reported one.
     pub cluster: Option<String>,
@@ -172,7 +175,8 @@ impl Pool {
         workers: &BTreeMap<String, WorkerUse>,
     ) {
         self.ends.expire(now);
-        // `lost` collects `(number, job, connected time in ms)` for the jobs to investigate.
+        // `lost` collects the jobs that have just lost their workers, so that the pool can find out
+        // why. Each entry is `(number, job, connected time in ms)`.
         let (mut changes, mut lost) = (Vec::new(), Vec::new());
         for (number, job) in &mut self.jobs {
             let worker = job.observe_workers(now, &definition.job_name(*number), workers);
@@ -286,7 +290,8 @@ impl Pool {
             self.last_failure = format!("{host}: {reason}");
             self.avoided_hosts.insert(host, now + HOST_AVOIDANCE_MS);
         } else if self.try_record_ceiling(now, definition, &job, reason) {
-            // The pool keeps its other jobs, and replaces them as they end.
+            // The pool has reached the batch system's job limit. It keeps its other jobs, and
+            // replaces them as they end.
         } else if BatchSystem::is_job_limit(reason) {
             // Only postpone, because the limit frees up as the user's other jobs end.
             if !self.hold.is_blocking(now) {
@@ -383,8 +388,8 @@ impl Pool {
                 job.failure.clone_from(&job.connect_error);
             }
         }
-        // Without an error message, a job is not blamed if the pool cancelled it or may have missed
-        // its worker.
+        // A job without an error message still counts as failed, unless the pool cancelled it, or
+        // the foreman was unreachable so that the worker may have come and gone unnoticed.
         let has_failed =
             !job.failure.is_empty() || !job.was_unobserved && job.cancelled_ms.is_none();
         // A failed job that never left the queue may have asked for too much. Back off only that
@@ -424,8 +429,8 @@ impl Pool {
         }
         self.working_job = None;
         self.failed_starts += 1;
-        // After a back-off, one failure is enough, but only of a job submitted since the back-off
-        // ended.
+        // After a back-off, the pool submits one job as a probe, and backs off again if that job
+        // fails. Failures of older jobs do not trigger another back-off.
         let should_back_off = if self.hold.is_probing() {
             job.submitted_ms >= self.hold.until_ms
         } else {

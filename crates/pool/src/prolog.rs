@@ -9,8 +9,10 @@ use crate::Definition;
 const FAILURE_PREFIX: &str = "the prolog failed: ";
 
 /// Returns shell code that re-executes the script at `path` in a bash login shell, if the node has
-/// bash. This is needed because `module` and `conda` are only defined in login shells. The
-/// inherited `PATH` keeps priority.
+/// bash. This is needed because `module` and `conda` are only defined in login shells.
+///
+/// The second execution gets the arguments `--login PATH DIRECTORY`. It puts the original `PATH`
+/// first and returns to the original directory.
 pub(crate) fn login_lines(path: &str) -> String {
     format!(
         r#"if [ "${{1-}}" = --login ]; then
@@ -27,7 +29,8 @@ fi
 /// `definition.checks_prolog` is set.
 pub(crate) fn prolog_lines(definition: &Definition, prolog: &str) -> String {
     // In a bash login shell, `prolog.bash` runs the prolog. `plain_sh_code` is for nodes without
-    // bash.
+    // bash. In its checking variant, `set -e` exits at the first failed command, and the `EXIT`
+    // trap reports the failure.
     let (on_failure, plain_sh_code) = if definition.checks_prolog {
         (
             "exit 1",
@@ -54,7 +57,8 @@ if [ "${{1-}}" = --login ]; then
 }
 
 /// Returns the prolog's statements that have no error handling of their own (`||` or a condition),
-/// one per line and with normalised whitespace.
+/// one per line and with normalised whitespace. For example, `a; b || true` gives `a`.
+/// `prolog.bash` reads this list from `$muster_checked`.
 fn unguarded_statements(prolog: &str) -> String {
     let is_condition = |statement: &str| {
         matches!(

@@ -1,8 +1,9 @@
 //! Proposes a batch job for a group of waiting tasks, or explains why the pool cannot serve them.
 //!
 //! The pool does not know the cluster's limits, so it learns them from refusals. For example, if a
-//! job with memory for 16 tasks is refused, the pool tries one for 8 tasks. Each refused request is
-//! stored in `Pool::request_holds` with its *hold*, the back-off before it is tried again.
+//! job with memory for 16 tasks is refused, the pool tries one for 8 tasks. `Pool::request_holds`
+//! stores each refused request with the back-off before it is tried again. `Pool::hold` is the
+//! back-off of the whole pool.
 //!
 //! The messages in this file are shown after the pool's name, so "it" in a message is the pool.
 
@@ -75,9 +76,12 @@ impl Pool {
             .map(|hold| hold.reason.as_str())
     }
 
-    /// Returns a copy of `tasks` with a larger request, so that one kind of job can also run the
-    /// `waiting` tasks of similar size. Two sizes are in the same class if `step()` rounds them to
-    /// the same value. Ignores sizes that the pool cannot provide.
+    /// Returns a copy of `tasks`, enlarged so that its job can also run the `waiting` tasks of
+    /// similar size. For example, if some tasks need slightly more memory, one kind of job with
+    /// that much memory serves both groups. Ignores sizes that the pool cannot provide.
+    ///
+    /// `step()` rounds a size to a coarse scale. Sizes that round to the same value form a *size
+    /// class*.
     pub(crate) fn largest_in_size_class(
         &self,
         now: WallMs,
@@ -86,8 +90,8 @@ impl Pool {
         waiting: &[WaitingTasks],
     ) -> WaitingTasks {
         let (mut largest, size_class) = (tasks.clone(), tasks.size().step());
-        // `request_holds` remembers only a few refusals. Once several are stored, stop trying
-        // optional enlargements, to leave space for essential requests.
+        // A larger job might be refused, and `request_holds` can store only a few refusals. So once
+        // several are stored, keep the original size.
         if definition.system.hosts().is_some() || self.request_holds.len() >= HALVINGS_MAX {
             return largest;
         }
@@ -110,8 +114,8 @@ impl Pool {
                 continue;
             }
             let larger = tasks.with_size(largest.size().max_each(other.size()));
-            // A request is hopeless if a request that is no larger and no longer was already
-            // refused.
+            // Skip the larger request if it is bound to be refused. For example, after a refusal of
+            // 8 cores for 1 hour, do not ask for 16 cores for 2 hours.
             let may_be_granted = |ProposedJob { request, .. }| {
                 let mut refused = self
                     .request_holds
@@ -167,6 +171,7 @@ impl Pool {
             request = self.longer_request(now, request, required)?;
             worker = self.predict_worker(definition, &request, None, tasks);
         } else if definition.may_ask_for_time() && needs_time {
+            // `span` holds microseconds, and `with_time_for` takes milliseconds.
             request = request.with_time_for(tasks.span.0 / 1_000);
             worker = self.predict_worker(definition, &request, None, tasks);
         }
@@ -189,7 +194,7 @@ impl Pool {
     }
 
     /// Returns a request sized for as many concurrent tasks as a job can run. The number of tasks
-    /// is halved after each rejection, because the request may have exceeded every node's cores or
+    /// is halved after each refusal, because the request may have exceeded every node's cores or
     /// memory.
     fn widest_request(&self, definition: &Definition, tasks: &WaitingTasks) -> JobRequest {
         let max_tasks = self.tasks_per_job(definition, tasks);
@@ -201,8 +206,8 @@ impl Pool {
                 .iter()
                 .all(|(refused_request, _)| refused_request.shape != request.shape)
         });
-        // `request_holds` remembers only a few refusals. Once several are stored, fall back to a
-        // single task's size, to leave space for essential requests.
+        // `request_holds` can store only a few refusals. Once several are stored, do not risk more
+        // on large jobs, and fall back to a single task's size.
         accepted
             .filter(|_| self.request_holds.len() <= HALVINGS_MAX)
             .unwrap_or_else(|| JobRequest::for_tasks(definition, tasks, 1))
@@ -218,9 +223,10 @@ impl Pool {
     ) -> Result<JobRequest, String> {
         let mut reason = "";
         for request in base_request.with_longer_times(required.0.div_ceil(1_000)) {
-            // A refusal rules out requests with the same resources and at least the same time
-            // limit. A refused time limit stays in effect beyond its back-off, so that there is
-            // time to try all shorter limits.
+            // If a 4-hour job was refused, skip requests for the same resources for 4 hours or
+            // more. Keep skipping them for `TIME_REFUSAL_MS` after the back-off, so that the pool
+            // has time to try all shorter limits. A refused job that had no time limit counts only
+            // during its back-off.
             let rules_out = |(refused_request, hold): &&(JobRequest, SubmitBackoff)| {
                 refused_request.shape == request.shape
                     && refused_request.time_limit_ms <= request.time_limit_ms

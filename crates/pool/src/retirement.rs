@@ -9,8 +9,9 @@
 //! and the pool cancels the job once they are idle. The decision is repeated in every planning
 //! round, so a job returns to service if the reason disappears.
 //!
-//! A job is also retired if it has too little memory to use its cores. This happens to the first
-//! jobs on exclusive nodes, which are submitted before the pool knows the size of a node.
+//! A job is also retired if it is **undersized**: it has too little memory to use its cores. For
+//! example, a job requests memory for one task, but the cluster gives it a whole 64-core node. This
+//! happens to the first jobs, which are submitted before the pool knows the size of a node.
 
 use std::collections::BTreeSet;
 
@@ -51,6 +52,8 @@ impl Pool {
                 younger_jobs.filter(|(_, job)| job.is_surplus(now) && !job.stays_when_idle);
             retired.extend(surplus.map(|(number, _)| *number));
             retired.extend(self.undersized_jobs(now, definition, waiting));
+            // Free no place during the back-off (`hold`) after a refusal, because no replacement
+            // could be submitted.
             if self.jobs.len() >= self.jobs_max(now, definition) && !self.hold.is_blocking(now) {
                 self.retire_for_waiting_tasks(now, definition, waiting, &mut retired);
             }
@@ -85,14 +88,17 @@ impl Pool {
         let capacity = |job: &Job, tasks: &WaitingTasks| {
             self.subtract_runnable_tasks(now, definition, job, 1, &mut [tasks.clone()])
         };
-        // Compute the actual replacement, to avoid endlessly replacing a job with an identical one.
+        // The resources of the job that the pool would submit next. A job that already has exactly
+        // these resources is kept, because it would only be replaced by an identical job,
+        // endlessly.
         let replacement = || {
             let sized = self.largest_in_size_class(now, definition, proposals.first()?.0, waiting);
             Some(self.propose(now, definition, &sized).ok()?.request.shape)
         };
-        // A half-idle job is undersized if a larger proposal would take twice as many tasks. The
-        // proposal must have the same GPUs and, for tasks without GPUs, the same cores. The batch
-        // system must not have refused it before.
+        // A job is undersized if it is at least half idle, and there is a larger proposal that:
+        // - has the same GPUs and, if the tasks use no GPU, the same cores;
+        // - has not been refused (`request_holds` lists the refused requests); and
+        // - would run at least twice as many tasks.
         let is_undersized = |job: &Job| {
             job.live.is_half_idle
                 && proposals
@@ -167,7 +173,8 @@ impl Pool {
         let mut leaving_count =
             self.jobs.len() - fitting_jobs.len() - unfit_jobs.len() + retired.len();
         let tasks_per_job = capacity_of(&Job::new(now, proposal.request, None)).max(1);
-        // Also count groups that differ from `tasks` only by a slightly larger size.
+        // Also count the waiting tasks that are like `tasks` but slightly larger, meaning that
+        // `step()` rounds both sizes to the same value.
         let same_size_class = waiting.iter().filter(|other| {
             other.size().step() == tasks.size().step()
                 && tasks.size().fits(&other.size())
@@ -194,11 +201,12 @@ impl Pool {
         });
         for (number, job) in unfit_jobs {
             let is_idle = job.live.idle_since_ms.is_some();
-            // If no job fits the tasks and no job is leaving, any job may be retired. Otherwise a
-            // busy job is retired only under two conditions, so that two kinds of tasks do not keep
-            // displacing each other's workers. First, the replacement is larger, so it can run the
-            // old job's tasks too. Second, the number of fitting jobs at most doubles in each
-            // round.
+            // If no job fits the tasks and none is leaving, any one job may be retired. Beyond
+            // that, a busy job is retired only if both of these hold, so that two kinds of tasks do
+            // not keep displacing each other's workers:
+            // - The replacement is larger, so it can run the old job's tasks too.
+            // - Fewer jobs are leaving than already fit. So the fitting jobs grow gradually: 1, 2,
+            //   4.
             let may_retire = if fitting_jobs.is_empty() && leaving_count == 0 {
                 true
             } else {

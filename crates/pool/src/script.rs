@@ -45,6 +45,8 @@ pub fn job_script(definition: &Definition, job: &Job, files: &JobFiles) -> Strin
     let mut script = "#!/bin/sh\n".to_owned() + &definition.system.script_start(definition, files);
     if definition.system.exported_names(definition).is_some() {
         // Check that the file is readable, because an HTCondor job may run on a host without it.
+        // `--login` means that the script has already loaded the file and then re-executed itself
+        // in a login shell.
         let file = quote(&format!("{}/{ENVIRONMENT_FILE}", files.directory));
         script += &format!("if [ \"${{1-}}\" != --login ] && [ -r {file} ]; then . {file}; fi\n");
     }
@@ -57,6 +59,7 @@ pub fn job_script(definition: &Definition, job: &Job, files: &JobFiles) -> Strin
         definition.system,
         BatchSystem::Local | BatchSystem::Ssh { .. }
     ) {
+        // Workers in the same group divide their host's GPUs among themselves.
         script += &format!("export MUSTER_GPU_GROUP={}\n", quote(&definition.id));
     }
     if let Some(prolog) = &definition.prolog {
@@ -110,6 +113,7 @@ fn quote_with_variables(path: &str) -> String {
 
 /// Returns the command line of the worker, quoted for the shell.
 fn worker_command(definition: &Definition, job: &Job, files: &JobFiles) -> String {
+    // In a multi-node job, a suffix gives each node's worker its own name and identity file.
     let node_suffix = definition
         .nodes
         .and(definition.system.node_variable())
@@ -204,6 +208,8 @@ fn size_options(definition: &Definition, job: &Job) -> Vec<String> {
     let reports_grant = definition.system.reports_grant();
     let mut options = Vec::new();
     if reports_grant {
+        // `--requested=CORES,MEMORY_MIB,GPUS` tells the worker what the job asked for. The user's
+        // own submit options (`user_shape`) count too.
         let stated_cores = if definition.has_whole_nodes() {
             0
         } else {
@@ -227,8 +233,8 @@ fn size_options(definition: &Definition, job: &Job) -> Vec<String> {
     if let Some(limit_ms @ 1..) = job.time_limit_ms.or(definition.time_limit_ms) {
         options.push(format!("--time-limit={}s", limit_ms.div_ceil(1_000)));
     }
-    // State the GPU count if the pool defines it, or if neither the batch system's grant, the
-    // submit options nor the host determine it.
+    // Pass the GPU count if the pool defines it. Also pass it if the batch system does not report
+    // what it granted, unless the user's own submit options set the GPUs.
     if definition.gpus.is_some() || !reports_grant && !user_shape.fixes_gpus {
         options.push(format!("--gpus={}", shape.gpus));
     }

@@ -61,6 +61,7 @@ fn random_definition(rng: &mut Rng) -> Definition {
     }
 }
 
+/// Returns a random class: the resources and limits that a group of tasks shares.
 fn random_task_class(rng: &mut Rng) -> ClassSpec {
     let gpus = *rng.pick(&[0, 0, 0, 1, 2]);
     let resources = Resources {
@@ -117,7 +118,7 @@ fn worker_from_script(script: &str, node: &Node) -> WorkerLimits {
         value.trim_end_matches(['M', 's']).parse::<u32>().ok()
     };
     // Model a batch system that grants what was requested, and the node's default for everything
-    // else.
+    // else. The script has `--requested=CORES,MEMORY,GPUS`, where 0 means not requested.
     let requested = |position: usize| {
         let (_, amounts) = line.split_once("--requested=")?;
         amounts
@@ -243,6 +244,8 @@ fn submit_until_served(definition: &Definition, class: &ClassSpec, node: &Node) 
 
 #[test]
 fn b1_submitted_job_can_run_its_task() {
+    // Counts the seeds by `(is_served, idle_jobs)`. The last assertion checks that the random cases
+    // cover all four combinations: served or not, after 0 or 1 idle jobs.
     let mut outcomes = BTreeMap::new();
     for seed in 0..20_000 {
         let rng = &mut Rng::new(seed);
@@ -314,6 +317,7 @@ fn a_pool_learns_the_size_of_exclusive_nodes_and_halves_a_refused_request() {
         &[(name, worker_from_script("worker", &node))],
     );
 
+    // Job 1 asked for one core and got 8, so job 2 requests memory for 8 tasks of 1 GiB.
     assert_eq!(pool.plan(now + 60_000, &definition, &waiting).submit, [2]);
     assert_eq!(pool.jobs[&2].shape.memory_bytes, 8 << 30);
     pool.record_refusal(

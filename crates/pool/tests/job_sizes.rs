@@ -12,6 +12,8 @@ use muster_proto::{Resources, Span};
 
 #[test]
 fn slurm_jobs_request_only_unspecified_resources() {
+    // Each task needs 100 MiB. For example, `-n 2 --cpus-per-t=3` gives 6 cores, so the pool
+    // requests 600 MiB for six 1-core tasks.
     for (options, task_cores, expected_options) in [
         ("-p long", 2, "--ntasks=1 --cpus-per-task=2 --mem=100M"),
         ("--ntasks-per-node=4", 2, "--cpus-per-task=1 --mem=200M"),
@@ -44,6 +46,7 @@ fn qsub_jobs_request_only_unspecified_resources() {
         (BatchSystem::Pbs, "-l ncpus=2,mem=1gb", ""),
         (BatchSystem::Pbs, "-l mem=1gb", " -l ncpus=1"),
         (BatchSystem::Pbs, "-lncpus=4", " -l mem=400mb"),
+        // `h_vmem` is per slot: (4 tasks of 100 MiB + 512 MiB for the worker) / 4 slots.
         (BatchSystem::GridEngine, "-pe smp 4", " -l h_vmem=228M"),
     ] {
         let line = submit_line(system, options, 1);
@@ -56,6 +59,8 @@ fn qsub_jobs_request_only_unspecified_resources() {
 
 #[test]
 fn a_job_is_retired_if_its_memory_leaves_granted_cores_idle() {
+    // The job has memory for one 1-core task. If it is granted 4 cores, 3 stay idle, so the pool
+    // retires it: the job gets no more tasks and is then replaced.
     for (cores, retired) in [(1, 0), (4, 1)] {
         let (definition, mut pool) = (definition(BatchSystem::Slurm, "-p whole"), Pool::default());
         pool.plan(NOW, &definition, &[tasks(1)]);
@@ -100,9 +105,12 @@ fn a_job_is_retired_if_its_memory_leaves_granted_cores_idle() {
 
 #[test]
 fn a_job_has_memory_for_the_larger_tasks_that_will_run_in_it() {
+    // A job has 4 cores, so it starts with 4 x 100 MiB. If a larger task fits into that memory, the
+    // job grows to hold four such tasks.
     for (task_mib, job_mib) in [
         ([100, 350, 9_000], 1_400),
         ([100, 900, 900], 400),
+        // 250 fits into 400, which gives 1,000. Then 900 fits too, which gives 3,600.
         ([100, 900, 250], 3_600),
     ] {
         let waiting = task_mib.map(|mib| {
@@ -119,6 +127,7 @@ fn a_job_has_memory_for_the_larger_tasks_that_will_run_in_it() {
 #[test]
 fn pbs_allocation_covers_the_whole_node_only_if_exclusive() {
     let record = include_str!("../../../tests/batch/pbs-samples/qstat-f.txt");
+    // In the samples, the job has requested 2 cores of a node with 4 cores and 2 GPUs.
     for (placement, cores, gpus) in [("scatter", 2, 0), ("scatter:excl", 4, 2)] {
         let mut allocation =
             HostAllocation::parse(&record.replace("scatter", placement), "12.head", 1).unwrap();
@@ -140,6 +149,7 @@ fn pbs_allocation_covers_the_whole_node_only_if_exclusive() {
 #[test]
 fn pbs_chunks_on_one_host_add_up() {
     let record = "Job Id: 7.h\n    exec_host = a/0*4+b/0*2+a/\n\t1*4\n    exec_vnode = (a[0]:ncpus=3+a[1]:ncpus=1)+(b:ncpus=2)+(a[1]:ncpus=4)\n";
+    // Host 0 (`a`) has two chunks of 4 cores, and host 1 (`b`) has one chunk of 2 cores.
     let sizes = [0, 1].map(|host| HostAllocation::parse(record, "7.h.org", host).unwrap().size);
     assert_eq!(sizes, [8, 2].map(Resources::cores));
 }

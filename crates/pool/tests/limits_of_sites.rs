@@ -4,8 +4,8 @@
 //! why jobs end, requests longer jobs when needed, copes with job limits, and avoids hosts that
 //! tasks exclude.
 //!
-//! The `s3_` test checks that tasks are served in order regardless of size. The `s4_` test checks
-//! that a slow site does not hold up work.
+//! The `s3_` test checks that a task that needs more cores is not starved by smaller tasks. The
+//! `s4_` test checks that a pool grows quickly once its jobs are known to work.
 
 use std::collections::BTreeMap;
 
@@ -56,6 +56,7 @@ fn s3_a_full_pool_drains_one_worker_for_a_wider_task_and_kills_no_task() {
 
     (site.tasks.resources, site.tasks.count) = (Resources::cores(2), 1);
     site.run_for(600);
+    // Job 1 is retired (it gets no new tasks), but is cancelled only once it is idle.
     assert_eq!(Vec::from_iter(site.pool.retired_jobs()), [1]);
     assert_eq!(site.cancelled(), [0; 0]);
 
@@ -85,6 +86,7 @@ fn s4_a_pool_exceeds_its_backlog_once_a_worker_has_connected() {
     let mut site = Site::new(BatchSystem::Slurm);
     site.definition.max_workers = 60;
     site.run_for(1);
+    // The backlog is 2: only that many jobs are queued until a worker has connected.
     assert_eq!(site.accepted_jobs, 2);
     site.run_for(5);
     assert_eq!(site.accepted_jobs, 60);
@@ -92,6 +94,7 @@ fn s4_a_pool_exceeds_its_backlog_once_a_worker_has_connected() {
 
 #[test]
 fn workers_whose_tasks_went_elsewhere_are_cancelled_but_used_workers_stay() {
+    // Job 1 stays even if unused, so that the next task need not wait in the batch queue.
     for (was_busy, cancelled) in [(false, &[2, 3, 4][..]), (true, &[])] {
         let mut site = Site::new(BatchSystem::Slurm);
         site.is_busy = was_busy;
@@ -131,6 +134,8 @@ fn per_user_job_limit_never_pauses_the_pool() {
 
 #[test]
 fn task_that_exceeded_a_time_limit_gets_the_longest_allowed_job() {
+    // The task needs more than 10 minutes. The pool tries 4, 2 and 1 times that, plus a minute for
+    // start-up, and keeps the first limit that the batch system accepts.
     for (minutes_max, expected_minutes) in
         [(999, Some(41)), (30, Some(21)), (15, Some(11)), (10, None)]
     {
@@ -176,6 +181,8 @@ fn end_cause_is_reported_for_a_few_minutes() {
 
 #[test]
 fn time_limit_is_inferred_only_from_equal_job_lifetimes() {
+    // The lifetimes of two jobs, in seconds. Idle workers prove nothing, because an idle timeout
+    // also gives equal lifetimes.
     for (lifetimes, is_busy, causes) in [
         ([100, 101], true, 2),
         ([100, 130], true, 0),
@@ -285,6 +292,8 @@ fn no_worker_starts_on_an_excluded_host() {
 #[test]
 fn pool_stops_submitting_when_workers_land_on_excluded_hosts() {
     let alias = vec!["alias".to_owned()];
+    // Idle workers suggest an excluded host. On PBS the pool tries a second job, because that job
+    // may land on another node.
     for (system, jobs) in [
         (BatchSystem::Pbs, 2),
         (BatchSystem::Ssh { hosts: alias }, 1),
@@ -384,12 +393,14 @@ struct Site {
     pool: Pool,
     now: u64,
     tasks: WaitingTasks,
+    /// Whether every worker is running a task.
     is_busy: bool,
     /// The running jobs, each with the status text that listings show for it.
     jobs: BTreeMap<u64, &'static str>,
     /// The jobs that listings show as ended, each with its status text.
     ended: BTreeMap<u64, &'static str>,
     jobs_max: usize,
+    /// The longest time limit that the batch system accepts.
     minutes_max: u64,
     refusal: &'static str,
     accepted_jobs: u32,

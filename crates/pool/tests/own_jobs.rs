@@ -53,6 +53,7 @@ impl PoolFixture {
         )
     }
 
+    /// Submits the next job, for which `sbatch` prints `stdout`. Returns the job's number.
     fn submit(&mut self, stdout: &str) -> u64 {
         let number = self.step().0[0];
         let id = self.definition.system.job_id(stdout);
@@ -79,6 +80,7 @@ impl PoolFixture {
             .apply_listing(self.now, &self.definition, Ok(listing));
     }
 
+    /// Asks for the pool's removal, and returns the resulting cancel commands.
     fn remove(&mut self) -> Vec<String> {
         self.definition.desired = Desired::Removed;
         self.step().1
@@ -150,6 +152,7 @@ fn b1_job_is_still_tracked_when_renamed_or_when_listings_fail() {
 fn b1_the_back_off_grows_while_accepted_jobs_fail_and_ends_when_a_worker_connects() {
     let mut fixture = PoolFixture::new(&[]);
     let mut submitted = 0;
+    // One hour in steps of 5 s. Each job is accepted, but never appears in a listing.
     for _ in 0..720 {
         for number in fixture.step().0 {
             fixture
@@ -163,6 +166,7 @@ fn b1_the_back_off_grows_while_accepted_jobs_fail_and_ends_when_a_worker_connect
         submitted, 6,
         "3 failed jobs, then retries after 1, 15 and 30 minutes"
     );
+    // Skip to the end of the back-off.
     fixture.now = fixture.pool.hold.until_ms;
     let number = fixture.submit("7\n");
     let worker = (
@@ -181,6 +185,7 @@ fn multi_node_job_is_cancelled_once_all_workers_are_idle() {
     (fixture.definition.nodes, fixture.definition.max_workers) = (Some(2), 2);
     fixture.submit("7\n");
     fixture.list(&[(None, "7", "muster-p-0a-1")]);
+    // Returns the cancel commands, given the number of tasks on each of the two nodes.
     let mut cancelled_while = |tasks: [u32; 2]| {
         let worker = |node: usize| {
             (
@@ -191,6 +196,7 @@ fn multi_node_job_is_cancelled_once_all_workers_are_idle() {
                 },
             )
         };
+        // 65 steps of 5 s exceed the idle timeout of 300 s.
         Vec::from_iter((0..65).flat_map(|_| {
             fixture
                 .pool
@@ -272,6 +278,8 @@ fn charged_time_follows_the_slurm_listing() {
         mut pool,
         now,
     } = fixture;
+    // `seconds` is the 4-core job's total run time. The job is requeued after 15 s, and Slurm then
+    // counts from zero again, so the last total is 15 s + 90,001 s.
     for (state, run_time, seconds) in [
         ("RUNNING", "0:15", 15),
         ("RUNNING", "0:15", 15),

@@ -16,12 +16,16 @@ struct ScriptOutcome {
     failure: Option<String>,
 }
 
+/// Runs a job script with `prolog`. With `checks_prolog`, a failed prolog ends the job. `has_bash`
+/// puts bash on the `PATH`. In all tests, `absent` names something that does not exist.
 fn run_job_script(prolog: &str, checks_prolog: bool, has_bash: bool) -> ScriptOutcome {
     let dir = tempfile::tempdir().expect("test IO succeeds");
     let path = |name: &str| dir.path().join(name).display().to_string();
+    // The login profile resets `PATH`, and defines a `module` that can load only `gromacs`.
     let profile = "PATH=/usr/bin:/bin\nmodule() { [ \"$2\" = gromacs ] && export LOADED=$2; }\n";
     fs::write(path(".bash_profile"), profile).expect("test IO succeeds");
     fs::write(
+        // A script that works, although two of its commands return false.
         path("setup"),
         "false\nexport LOADED=setup\n[ -f absent ] && . ./absent\n",
     )
@@ -33,7 +37,9 @@ fn run_job_script(prolog: &str, checks_prolog: bool, has_bash: bool) -> ScriptOu
     .expect("test IO succeeds");
     fs::set_permissions(path("muster"), fs::Permissions::from_mode(0o755))
         .expect("test IO succeeds");
+    // `broken` fails with an explicit `return 1`.
     fs::write(path("broken"), "[ -f absent ] || return 1\n").expect("test IO succeeds");
+    // `probes` only tests whether a command exists, whereas `site` relies on the missing command.
     let probes = "absent 2> /dev/null\nabsent || :\nif absent; then :; fi\nexport LOADED=probes\n";
     for (name, text) in [("probes", probes), ("site", "absent load\nexport X=1\n")] {
         fs::write(path(name), text).expect("test IO succeeds");

@@ -24,6 +24,7 @@ fn definition() -> Definition {
 struct SimulatedJob {
     starts_ms: u64,
     ends_ms: u64,
+    /// When the worker's current task ends, or 0 if the worker is idle.
     task_until_ms: u64,
     idle_since_ms: u64,
 }
@@ -51,6 +52,7 @@ impl FakeBatchSystem {
         if self.one_in(100) {
             return Err("no answer".to_owned());
         }
+        // A job is queued for up to 5 minutes, and then runs until its 40-minute time limit.
         let starts_ms = now + 1_000 * self.rng.below(300);
         let ends_ms = starts_ms + 2_400_000;
         let job = SimulatedJob {
@@ -104,6 +106,7 @@ impl FakeBatchSystem {
         self.jobs.retain(|_, job| now < job.ends_ms);
         let mut workers = BTreeMap::new();
         for (number, job) in &mut self.jobs {
+            // A worker takes 2 s to connect.
             if now < job.starts_ms + 2_000 {
                 continue;
             }
@@ -162,8 +165,10 @@ fn simulate_day(seed: u64) -> (Pool, FakeBatchSystem) {
     let mut logged = JobTime::default();
     let mut now = 1_700_000_000_000;
     let end = now + 86_400_000;
+    // Run for a day in steps of 2 s, and then allow an hour for removing the pool.
     while now < end + 3_600_000 {
         now += 2_000;
+        // 200 tasks arrive about every 15 minutes.
         if now < end && batch.one_in(450) {
             batch.waiting += 200;
         }
@@ -324,6 +329,7 @@ fn local_worker_takes_the_whole_host_regardless_of_task_size() {
         let plan = pool.plan(1, definition, std::slice::from_ref(&task));
         pool.jobs[&plan.submit[0]].shape
     };
+    // An empty request means that the worker takes the whole host.
     assert_eq!(shape(&definition), Resources::default());
     definition.system = BatchSystem::Slurm;
     assert_eq!(shape(&definition), task.resources);
@@ -348,6 +354,7 @@ fn jobs_are_submitted_only_if_workers_may_have_the_required_features() {
         !plan.submit.is_empty()
     };
     assert!(starts_for("") && starts_for("matlab"));
+    // The pool need not declare a CPU feature, because a node may turn out to have it.
     assert!(starts_for("x86-64-v3 matlab"));
     assert!(!starts_for("gaussian") && !starts_for("matlab gaussian"));
 }

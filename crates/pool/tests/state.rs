@@ -12,5 +12,7 @@ fn state_from_an_older_release_is_loaded() {
     }"#;
     let pool: Pool = serde_json::from_str(stored).expect("the old state format parses");
     assert_eq!(pool.jobs[&7].id.as_deref(), Some("123"));
+    // 11 is the sum of the totals in `hours` and `ended_hours`. `silence` is the old name of
+    // `list_error`.
     assert_eq!((pool.time().total, &*pool.list_error), (11, "down"));
 }

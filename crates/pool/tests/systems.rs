@@ -25,6 +25,8 @@ fn request(cores: u32) -> JobRequest {
     }
 }
 
+/// Parses `stdout` for a pool that knows one job: `muster-p-0a-4`, with the id `12.head`. Returns
+/// `("ID NAME", state, reason)` for each listed job.
 fn parse_listing(system: BatchSystem, stdout: &str) -> Vec<(String, ListedState, String)> {
     let definition = definition(system);
     let mut job = Job::new(0, request(1), None);
@@ -94,6 +96,7 @@ fn grid_engine_states_are_parsed() {
 
 #[test]
 fn htcondor_hold_reason_is_parsed() {
+    // The columns are name, id, status (5 is held, 2 is running) and hold reason.
     let stdout = "muster-p-0a-1 7 5 Cannot open the log file\nmuster-p-0a-2 8 2 undefined\n";
     let expected = [
         job(
@@ -113,6 +116,7 @@ fn custom_command_jobs_are_matched_by_name_or_id() {
         list: String::new(),
         cancel: "qdel {id}; echo {x}".to_owned(),
     };
+    // The first line matches by id. The second matches by name, which then also serves as the id.
     let stdout = "12.head  me  long  R\n99 muster-p-0a-7 Q\n";
     let expected = [
         job(
@@ -135,6 +139,7 @@ fn custom_command_jobs_are_matched_by_name_or_id() {
         system.job_id("Memory reservation is (MB): 2048\nJob <7> is submitted"),
         Some("7".to_owned().into())
     );
+    // Job ids of the Flux batch system, which may have no digit.
     for (stdout, id) in [
         ("ƒ2Ab3\n", "ƒ2Ab3"),
         ("fAbC\n", "fAbC"),
@@ -142,6 +147,7 @@ fn custom_command_jobs_are_matched_by_name_or_id() {
     ] {
         assert_eq!(system.job_id(stdout), Some(id.to_owned().into()));
     }
+    // The pool's job was last listed with id 7, which now belongs to the unrelated job `thesis`.
     let mut stale_job = Job::new(0, request(1), None);
     (stale_job.id, stale_job.reason) = (Some("7".to_owned()), "7 me muster-p-0a-1".to_owned());
     let (jobs, pool) = (

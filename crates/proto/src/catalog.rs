@@ -134,17 +134,17 @@ pub struct Project {
     pub addresses: Vec<String>,
     /// The number of times that the master has started on its journal; an older process has a smaller epoch.
     pub epoch: Epoch,
-    /// Open tasks that are not running.
+    /// Unfinished tasks that are not running.
     pub waiting: u64,
     /// Running tasks. Masters of earlier releases report leased tasks instead.
     pub running: u64,
     /// Tasks with an outcome.
     pub done: u64,
-    /// The number of single-core tasks that the master's children can run concurrently.
+    /// The number of single-core tasks that the master's foremen and workers can run concurrently.
     pub slots: u32,
     /// The number of additional single-core slots that the master could use.
     pub wanted: u32,
-    /// The number of slots that the master could use in total, one for each open task.
+    /// The number of slots that the master could use in total, one for each unfinished task.
     pub capacity: u32,
     /// The master's release.
     pub version: String,
@@ -159,8 +159,8 @@ pub struct ProjectClaim {
     pub owner: String,
 }
 
-/// Records which process of a master may acknowledge work, and which standby may take over. The
-/// record has no lease.
+/// Records which process of a master is the *primary*, which alone may acknowledge work, and which
+/// *standby* (a process that mirrors the primary's journal) may take over. The record has no lease.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PrimaryRecord {
     /// The name of the project.
@@ -171,8 +171,8 @@ pub struct PrimaryRecord {
     pub copy: CopyId,
     /// A random number that identifies the primary's process.
     pub process: u64,
-    /// The replication stream of a standby that has all acknowledged work. `None` if no standby is
-    /// in sync.
+    /// Identifies the standby that has a copy of all acknowledged work, by the id of its
+    /// replication stream. `None` if no standby is in sync.
     pub standby: Option<MirrorId>,
 }
 
@@ -292,8 +292,8 @@ pub enum CatalogCommand {
     },
     /// Removes a setting, weight or revocation.
     Delete { key: Key, expect: Precondition },
-    /// Raises the catalog's command version by one. The command version determines which commands
-    /// are enabled, and every replica must support the new version.
+    /// Raises the catalog's *command version* by one, which enables newer commands. For example,
+    /// `Claim` is refused until the version is 2. Every replica must support the new version.
     #[serde(rename = "Fence")]
     SetCommandVersion {
         #[serde(rename = "meaning")]
@@ -306,7 +306,8 @@ pub enum CatalogCommand {
         /// kept.
         renewals: u64,
     },
-    /// Proposed by the catalog itself: the hash of the leader's state after the entry at `index`.
+    /// Proposed by the catalog itself, so that each replica can compare its state with the
+    /// leader's. `hash` is the hash of the leader's state after the entry at `index`.
     #[serde(rename = "Check")]
     CheckHash {
         /// The position in the log.

@@ -1,5 +1,6 @@
-//! Certificate requests and trust lists. A federation is the set of processes that share one
-//! certificate authority.
+//! Certificate requests and trust lists. A *federation* is the set of processes that share one
+//! certificate authority. Its *trust list* names the trusted authorities and the revoked keys. An
+//! *invitation* is a credential with which a newcomer requests its first certificate.
 //!
 //! A process generates its own key and requests a certificate. The request is forwarded to a
 //! process that can read the authority's key. Each request is signed, so the processes that forward
@@ -24,8 +25,8 @@ pub const REVOCATIONS_MAX: usize = 4_096;
 pub const REASON_BYTES_MAX: usize = 200;
 /// The site name in the certificates of invited users.
 pub const PEOPLE: &str = "people";
-/// The site name that a master uses for deputies. A deputy is an account that runs a standby master
-/// and has an owner's rights.
+/// The site name that a master uses for deputies. A deputy is an account that runs a standby
+/// master, and has the same rights as the project's owner.
 pub const DEPUTIES: &str = "deputies";
 
 /// The name in the certificate that a site's workers share while the authority is unreachable. Each
@@ -272,14 +273,15 @@ pub fn decode<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Option<T> {
     (trailing_bytes == 0).then_some(value)
 }
 
-/// Returns the maximum lifetime of a certificate for `wanted` that `holder` requests, or `None` if
-/// the request is not allowed.
+/// A member (`holder`) may request a certificate for another identity (`wanted`). For example, a
+/// foreman requests certificates for its site's workers. Returns the maximum lifetime of that
+/// certificate, or `None` if the request is not allowed.
 ///
 /// The match has no wildcard arm, so that adding a role forces a decision here.
 pub fn derived_lifetime_ms(holder: &Peer, wanted: &Peer) -> Option<u64> {
     let is_same_site = holder.site == wanted.site;
     match (holder.role, wanted.role) {
-        // The `User` role has an owner's rights, and may request a certificate for any role.
+        // `User` is the role with full rights, and may request a certificate for any role.
         (Role::User, Role::Worker) => Some(WORKER_LIFE_MS),
         (
             Role::User,
@@ -336,9 +338,8 @@ pub fn person_of(member: &Peer) -> Option<&str> {
     matches!(member.role, Role::User | Role::Submitter | Role::Master).then_some(&member.name)
 }
 
-/// Returns the identity with which the owner of a project acts in that project. If `peer` is the
-/// submitter named `owner`, the result has the `User` role, which grants an owner's rights. Returns
-/// `None` for all other peers.
+/// Gives a project's owner full rights within that project. If `peer` is the submitter named
+/// `owner`, returns the same person with the `User` role. Returns `None` for all other peers.
 pub fn as_project_owner(peer: &Peer, owner: Option<&str>) -> Option<Peer> {
     // Exclude the reserved name `OWNER`, because earlier releases let anyone join under it.
     let is_owner = peer.role == Role::Submitter

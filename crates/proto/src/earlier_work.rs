@@ -1,6 +1,6 @@
 //! Decides whether an earlier task's outcome can be reused. The command line uses this decision to
-//! resume a `muster run` (guarantee U2). Masters use it so that tasks submitted with the same
-//! idempotency key share one result (guarantee U3).
+//! resume a `muster run`. Masters use it so that tasks submitted with the same idempotency key
+//! share one result.
 //!
 //! The caller describes the previous submission of the same task as an [`EarlierTask`], and passes
 //! that to [`runs_again`]. The command line takes the facts from its local record and from the
@@ -9,17 +9,17 @@
 /// Which earlier outcomes a resumed run keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Resumed {
-    /// None: all tasks run.
+    /// Keep no outcome, so that all tasks run again.
     Nothing,
-    /// The outcomes of all finished tasks.
+    /// Keep both successes and failures, as `--resume` does.
     Ended,
-    /// Successes.
+    /// Keep successes, and run failed tasks again.
     Succeeded,
-    /// Successes whose inputs are unchanged and whose outputs still exist.
+    /// Keep only the successes whose inputs are unchanged and whose outputs still exist.
     Unchanged,
 }
 
-/// The state of the last task that had the same identity as a requested task.
+/// What happened the last time that the same task was submitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EarlierTask {
     /// There was no earlier task, or it was interrupted.

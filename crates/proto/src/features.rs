@@ -17,8 +17,8 @@ pub struct FeaturedWorker {
     pub counted: Counted,
 }
 
-/// Returns the longest prefix of `workers` that fits the size limits of an offer, the message in
-/// which a child lists its kinds of workers.
+/// Returns as many of the first `workers` as fit into an *offer*, the message in which a foreman or
+/// worker tells its parent which kinds of workers it has.
 pub fn within_offer<'a>(
     workers: impl IntoIterator<Item = &'a FeaturedWorker>,
 ) -> impl Iterator<Item = &'a FeaturedWorker> {
@@ -39,8 +39,8 @@ pub fn within_offer<'a>(
         })
 }
 
-/// The prefix of the features that state the CPU level. Workers detect these features
-/// automatically.
+/// The prefix of the features that state the CPU's instruction set level, such as `x86-64-v3`.
+/// Workers detect these features automatically.
 pub const PROCESSOR: &str = "x86-64-v";
 /// The prefix of the features that state the C library's version. Workers detect these features
 /// automatically.
@@ -67,7 +67,8 @@ pub fn processor_level(offered: &BTreeSet<String>) -> u8 {
     levels.max().unwrap_or(0)
 }
 
-/// Returns whether `offered` includes every feature that the template requires.
+/// Returns whether `offered` includes every feature that `template`, the shared settings of a group
+/// of tasks, requires.
 pub fn suffice(offered: &BTreeSet<String>, template: &Template) -> bool {
     template
         .features

@@ -47,8 +47,9 @@ pub struct WorkerLimits {
 /// task finished.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum TimeNeed {
-    /// The task should go to a worker with more than this time left. As an exception, a worker that
-    /// had no more than this time to begin with may still try the task.
+    /// The task should go to a worker with more than this time left. For example, with 30 minutes,
+    /// a one-hour worker takes the task only in its first half hour. A 20-minute worker could never
+    /// meet the preference, so it may try the task anyway.
     Preferred(Span),
     /// The worker must have more than this time left, because the task has already used up an
     /// entire batch job.
@@ -134,7 +135,8 @@ impl From<Resources> for Request {
 }
 
 impl Template {
-    /// Returns the resources that each task of this template occupies.
+    /// Returns the resources that each task of this template (the settings that a group of tasks
+    /// shares) occupies.
     pub fn request(&self) -> Request {
         Request {
             resources: self.resources,

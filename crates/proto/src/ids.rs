@@ -25,8 +25,8 @@ id!(
     MasterId(u64), "m"
 );
 id!(
-    /// A random id that a master chooses each time it starts. Together with a `TaskId`, it
-    /// identifies a task unambiguously.
+    /// A random id that a master chooses each time it starts. Two copies of a master's state may
+    /// issue the same `TaskId`, so only both ids together identify a task unambiguously.
     Incarnation(u64), "i"
 );
 id!(
@@ -35,7 +35,8 @@ id!(
     TaskId(u64), "t"
 );
 id!(
-    /// Identifies a task template within one master. Never reused.
+    /// Identifies a template (the command and settings that many tasks share) within one master.
+    /// Never reused.
     TemplateId(u32), "k"
 );
 id!(

@@ -27,6 +27,7 @@ impl Handler for Ec2Settings {
         Some(submit(self, submission, &["--dry-run"]))
     }
 
+    /// EC2 reports a successful dry run as the error `DryRunOperation`.
     fn is_trial_success(&self, message: &str) -> bool {
         message.contains("DryRunOperation")
     }
@@ -148,6 +149,7 @@ impl Handler for Ec2Settings {
         ]
     }
 
+    /// Returns the paths of the executable and of the worker's credentials on the instance.
     fn own_files(&self, _version: &str) -> Option<(String, String)> {
         Some(("./muster".to_owned(), "identity".to_owned()))
     }
@@ -219,6 +221,7 @@ cat > script <<'END-{name}'
 END-{name}
 {notice_watcher}sh -c 'echo $$ > worker.pid && exec sh ./script'
 "#,
+        // Watches for EC2's notice that it is about to reclaim the spot instance.
         notice_watcher = if may_be_spot(settings, submission.definition) {
             include_str!("spot_notice.sh")
         } else {

@@ -33,6 +33,7 @@ impl Handler for GridEngine {
     }
 
     fn trial(&self, submission: &JobSubmission<'_>) -> Option<CommandLine> {
+        // `-w v` is a dry run: it verifies the job without submitting it.
         Some(submit(submission, &["-w", "v"]))
     }
 
@@ -42,8 +43,8 @@ impl Handler for GridEngine {
         job.time_limit_ms.is_some()
     }
 
-    /// Uses XML, because other formats truncate job names. All states are requested explicitly,
-    /// because `.sge_qstat` may filter them.
+    /// Uses XML, because other formats truncate job names. `-s prs` explicitly requests pending,
+    /// running and suspended jobs, because `.sge_qstat` may filter them.
     fn list(
         &self,
         _definition: &Definition,
@@ -97,6 +98,7 @@ impl Handler for GridEngine {
         )]
     }
 
+    /// Determines which resources the user's `qsub` options already specify.
     fn job_shape(&self, definition: &Definition) -> JobShape {
         // The slot count may be a range, as in `-pe smp 4-8`. The lower bound is used.
         let slots = definition.options.windows(3).rfind(|args| args[0] == "-pe");
@@ -191,8 +193,9 @@ fn element<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
 /// and its helpers map up to 420 MiB.
 const WORKER_ADDRESS_SPACE_MIB: u64 = 512;
 
-/// Determines why a job ended from its `qacct` record. Failure code 37 covers both time and memory
-/// limits, so the job's usage decides.
+/// Determines why a job ended from the failure code in its `qacct` record. Codes 44 and 45 mean a
+/// time limit, and 46 and 47 a memory limit. Code 37 covers both kinds, so the cause is the limit
+/// of which the job used at least 90 %.
 fn end_cause(record: &str) -> Option<JobEndCause> {
     let field = |name: &str| {
         let mut fields = record.lines().filter_map(|line| line.split_once(' '));

@@ -18,7 +18,8 @@ pub trait Handler {
     /// identifies the `muster` executable, for systems that copy it to the job's host.
     fn submit(&self, submission: &JobSubmission<'_>, version: &str) -> Vec<CommandLine>;
 
-    /// Returns the commands that list the jobs of a pool.
+    /// Returns the commands that list the jobs of a pool. `jobs` holds the known jobs by job
+    /// number, and `user` is the numeric ID of the user who owns them.
     fn list(
         &self,
         definition: &Definition,
@@ -81,7 +82,8 @@ pub trait Handler {
         false
     }
 
-    /// Returns whether this job needs its own trial even though the pool's first trial has passed.
+    /// Returns whether this job needs a dry run of its own, even though an earlier dry run has
+    /// shown that the pool's options are valid.
     fn needs_trial(&self, _job: &Job, _is_default_request: bool) -> bool {
         false
     }
@@ -102,10 +104,11 @@ pub trait Handler {
         &["-N"]
     }
 
-    /// Returns the variables that the user's options export to a job.
+    /// Returns the names of the variables that the user's submit options export to a job. With
+    /// `Some`, the pool also passes the foreman's environment to the job.
     ///
-    /// `None` means that the batch system or the user already passes on the environment. The pool
-    /// then does not export the foreman's environment to the job.
+    /// Returns `None` if the pool need not pass the environment, because the batch system or the
+    /// user's options already do.
     fn exported_names<'a>(&self, _definition: &'a Definition) -> Option<Vec<&'a str>> {
         None
     }

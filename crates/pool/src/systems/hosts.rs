@@ -26,8 +26,9 @@ impl Handler for Hosts {
     fn submit(&self, submission: &JobSubmission<'_>, version: &str) -> Vec<CommandLine> {
         let (definition, name) = (submission.definition, &submission.files.name);
         let host = submission.job.host.as_deref().unwrap_or("localhost");
-        // Start the job script in the background and print its process id. `$s` is `setsid` and
-        // `$r` is a `systemd-run` prefix. Either may be empty.
+        // Start the job script in the background and print its process id. `$s` is `setsid`, if the
+        // host has it. `$r` is the `systemd-run` prefix from `SYSTEMD_SCOPE_SETUP`, and is always
+        // empty for SSH pools.
         let start = format!(
             "s=$(command -v setsid)\n$s $r sh ./script --name={name} < /dev/null > output 2>&1 &\necho \"$!\"\n"
         );
@@ -38,7 +39,8 @@ impl Handler for Hosts {
             );
             return vec![script_on(definition, host, script)];
         }
-        // Copy the executable only if the host does not have this version.
+        // Copy the executable from stdin, unless the host already has this version. It is written
+        // under a temporary name and then renamed, so that no job sees a partial file.
         let copy = format!(
             "{}; umask 077; p=\"{REMOTE_DIR}/muster-{version}\"; test -x \"$p\" || {{ mkdir -p \"${{p%/*}}\" && cat > \"$p.$$\" && chmod 700 \"$p.$$\" && mv \"$p.$$\" \"$p\"; }}",
             check_machine(submission)
@@ -72,7 +74,8 @@ impl Handler for Hosts {
         _user: u32,
     ) -> Vec<ListCommand> {
         let prefix = definition.job_prefix();
-        // The `[m]` keeps `grep` from matching its own command line.
+        // The `[m]` keeps `grep` from matching its own command line. The final `end` shows that the
+        // output is complete.
         let pattern = format!("--name=[m]{}[0-9]*", prefix.trim_start_matches('m'));
         let script = format!(
             "grep -ao -e {} /proc/[0-9]*/cmdline 2>/dev/null\necho end\n",
@@ -154,6 +157,8 @@ impl Handler for Hosts {
         3_000
     }
 
+    /// Returns the paths of the executable and the identity file, relative to the job's directory
+    /// on a remote host.
     fn own_files(&self, version: &str) -> Option<(String, String)> {
         (!self.is_local).then(|| (format!("../muster-{version}"), "./identity".to_owned()))
     }

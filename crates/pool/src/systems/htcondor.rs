@@ -114,6 +114,7 @@ impl Handler for HtCondor {
         vec![line]
     }
 
+    /// Determines which resources the user's submit options already specify.
     fn job_shape(&self, definition: &Definition) -> JobShape {
         let (cores, gpus) = (
             user_setting(definition, "requestcpus"),
@@ -123,6 +124,7 @@ impl Handler for HtCondor {
             fixes_cores: cores.is_some(),
             fixes_memory: user_setting(definition, "requestmemory").is_some(),
             fixes_gpus: gpus.is_some(),
+            // The pool never requests a time limit from HTCondor.
             fixes_time: true,
             cores: cores.and_then(|count| count.parse().ok()),
             gpus: gpus.and_then(|count| count.parse().ok()),
@@ -152,6 +154,7 @@ impl Handler for HtCondor {
         &[(&["-queue"], ARRAY_REASON)]
     }
 
+    /// Returns the paths of the executable and the identity file after the file transfer.
     fn own_files(&self, _version: &str) -> Option<(String, String)> {
         Some(("./muster".to_owned(), "identity".to_owned()))
     }
@@ -229,6 +232,7 @@ fn submit_description(submission: &JobSubmission<'_>) -> String {
         let _written = writeln!(text, "request_gpus = {}", submission.job.shape.gpus);
     }
     if !submission.excluded.is_empty() {
+        // Excluding `node7` matches `node7` and `node7.example.org`, but not `node70`.
         let names = submission.excluded.join("|").replace('.', "[.]");
         let _written = writeln!(
             text,
@@ -260,6 +264,7 @@ fn job_id(line: &str) -> Option<JobId> {
 /// options.
 fn scheduler_command(program: &str, definition: &Definition) -> CommandLine {
     let mut line = CommandLine::new([program]);
+    // Each pair is an option of `program` and its spellings in `condor_submit`.
     for (option, names) in [
         ("-name", &["-name", "-remote", "-r", "-n"][..]),
         ("-pool", &["-pool"]),

@@ -5,8 +5,8 @@ use super::JobShape;
 use crate::{BatchSystem, Definition};
 
 impl Definition {
-    /// Checks whether workers would offer more cores or GPUs than the user's submit options
-    /// request. If so, returns the pool option that is too large: `--cores` or `--gpus`.
+    /// Returns the pool option, `--cores` or `--gpus`, that would make workers offer more than the
+    /// submit options request. For example, `--cores 8 -- -c4` gives `--cores`.
     pub fn oversized_option(&self) -> Option<&'static str> {
         let user_shape = self.system.job_shape(self);
         // PBS chunks (per-node requests such as `select=2:ncpus=4`) without a GPU count request
@@ -55,6 +55,8 @@ impl Definition {
 
     /// Returns whether the pool's jobs request whole nodes instead of a number of cores.
     pub(crate) fn has_whole_nodes(&self) -> bool {
+        // `has_nodes_of_options` means that the node count comes from the submit options, which
+        // then specify the cores too.
         let has_cores = self.cores_milli.is_some()
             || self.has_nodes_of_options
             || self.pbs_resource("ncpus=").is_some()
@@ -64,8 +66,8 @@ impl Definition {
         self.nodes.is_some() && !has_cores
     }
 
-    /// Returns whether the Slurm option `name` is given in abbreviated form, or combined with short
-    /// flags in one argument.
+    /// Returns whether the Slurm option `name` is abbreviated (`--arr` for `--array`) or combined
+    /// with other short flags (`-Ha` for `-a`).
     fn has_abbreviated_option(&self, name: &str) -> bool {
         let is_match = |arg: &String| {
             if arg.starts_with("--") {

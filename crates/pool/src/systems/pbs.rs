@@ -40,7 +40,8 @@ impl Handler for Pbs {
         vec![submit(submission, &[])]
     }
 
-    /// Submits a held job, because PBS has no dry run but validates a held job like any other.
+    /// Submits a held job (`-h`) without mail (`-m n`), because PBS has no dry run but validates a
+    /// held job like any other.
     fn trial(&self, submission: &JobSubmission<'_>) -> Option<CommandLine> {
         Some(submit(submission, &["-h", "-m", "n"]))
     }
@@ -147,6 +148,8 @@ impl Handler for Pbs {
             .collect()
     }
 
+    /// Determines which resources the user's `qsub` options already specify. A *chunk* is a
+    /// per-node request: `select=2:ncpus=4` asks for two chunks of 4 cores.
     fn job_shape(&self, definition: &Definition) -> JobShape {
         let chunks = definition.requested_chunks();
         let is_fixed = |name| chunks.is_some() || definition.pbs_resource(name).is_some();
@@ -200,6 +203,8 @@ impl Handler for Pbs {
         lines
     }
 
+    /// In a multi-node job, removes the marker file that tells `pbsdsh_on_each_node.sh` that this
+    /// node's worker still runs.
     fn script_end(&self, definition: &Definition, files: &JobFiles) -> Option<String> {
         definition.nodes.map(|_| {
             format!(
@@ -227,6 +232,7 @@ impl Handler for Pbs {
 }
 
 fn submit(submission: &JobSubmission<'_>, extra_args: &[&str]) -> CommandLine {
+    // `-r n` keeps PBS from rerunning the job, and `-j oe` merges stderr into stdout.
     let output = submission.path("pbs-output");
     let mut line = CommandLine::new([
         "qsub", "-S", "/bin/sh", "-r", "n", "-j", "oe", "-o", &output,
@@ -253,8 +259,8 @@ fn submit(submission: &JobSubmission<'_>, extra_args: &[&str]) -> CommandLine {
 /// Returns `-l` values for the resources that the user's options do not specify.
 fn size_resources(submission: &JobSubmission<'_>) -> Vec<String> {
     let (definition, requested) = (submission.definition, &submission.job.shape);
-    // State the node size explicitly, because a chunk (PBS's per-node unit of resources) without a
-    // size may get one core and 256 MB, even on an exclusive node.
+    // State the node size explicitly, because a chunk without a size may get one core and 256 MB,
+    // even on an exclusive node.
     let node = definition.node_size.unwrap_or_default();
     let node_memory = if definition.no_memory {
         0
@@ -277,7 +283,8 @@ fn size_resources(submission: &JobSubmission<'_>) -> Vec<String> {
         .filter(|(name, amount, _)| *amount > 0 && !is_given(name));
     let (nodes, mut resources) = (u64::from(definition.workers_per_job()), Vec::new());
     if definition.requested_chunks().is_none() {
-        // The user's options rule out `select`, so request totals for the whole job.
+        // PBS refuses `select` if the user's options request a resource such as `mem=` for the
+        // whole job. Request the other resources as totals for the whole job too.
         if CHUNK_RESOURCES.split(' ').any(is_given) {
             return unspecified
                 .map(|(name, amount, unit)| format!("{name}{}{unit}", amount * nodes))

@@ -113,8 +113,10 @@ impl Pool {
 
 /// Parses `qstat -f` output into a map from each running job's name to its number of hosts.
 fn listed_nodes(stdout: &str) -> BTreeMap<String, u32> {
+    // Join wrapped lines: a long value continues on the next line after a tab.
     let stdout = stdout.replace("\n\t", "");
     let job = |text: &str| {
+        // For example, `n1/0*2+n1/1+n2/0` is three chunks on two hosts.
         let chunks = attribute(text, "exec_host")?.split('+');
         let hosts = BTreeSet::from_iter(chunks.filter_map(|chunk| chunk.split('/').next()));
         let name = attribute(text, "Job_Name")?.to_owned();

@@ -37,6 +37,7 @@ impl Handler for Slurm {
         Some(submit(submission, &["--test-only"]))
     }
 
+    /// Every job that differs from the pool's default request gets a dry run of its own.
     fn needs_trial(&self, _job: &Job, is_default_request: bool) -> bool {
         !is_default_request
     }
@@ -133,6 +134,8 @@ impl Handler for Slurm {
         Some(line)
     }
 
+    /// Determines which resources the user's `sbatch` options already fix. `ranks` is the number of
+    /// Slurm tasks (processes) on each node.
     fn job_shape(&self, definition: &Definition) -> JobShape {
         let (size, nodes) = (
             SlurmSize::parse(&definition.options),
@@ -364,8 +367,9 @@ fn cancel(definition: &Definition, job: &Job, at_once: bool) -> Option<CommandLi
     line.words
         .extend(job.listed_name.iter().map(|name| format!("--name={name}")));
     if !at_once && job.connected_ms.is_some() {
-        // Use `--batch` only for a single-node job. In a multi-node job, the workers run as a job
-        // step instead of in the batch shell.
+        // The signal must reach the workers. In a single-node job, the worker runs in the batch
+        // script, which `--batch` selects. In a multi-node job, the workers run under `srun`, which
+        // `scancel` signals by default.
         line.words
             .extend(definition.nodes.is_none().then(|| "--batch".to_owned()));
         line.words.push("--signal=TERM".to_owned());

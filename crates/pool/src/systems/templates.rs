@@ -106,8 +106,8 @@ impl Handler for Templates {
         };
         let by_name = words.iter().filter_map(|(word, line)| {
             let number = definition.job_number(word)?;
-            // Distrust the stored id if it appears only on lines other than the one with the job's
-            // name.
+            // `job_id` only guessed the stored id. Drop the id if the output shows it on other
+            // lines but not next to this job's name, because it then belongs to another job.
             let belongs_to_other_job = |id: &String| {
                 let lines = lines_with(id);
                 !lines.is_empty() && !lines.contains(line)
@@ -119,8 +119,9 @@ impl Handler for Templates {
             // If the id is unknown, use the name in its place so that the job can be cancelled.
             Some((number, id.unwrap_or_else(|| (*word).to_owned()), *line))
         });
-        // `job.reason` holds the job's line from the last listing. If that line had the job's name,
-        // do not match by id: a line with the id but without the name belongs to another job.
+        // Match by id only if the list does not show names. If the job's line in the last listing
+        // (`job.reason`) had its name, the list does show names. A line that now has the id without
+        // the name is then about another job.
         let was_listed_without_name =
             |(number, job): &(&u64, &Job)| !job.reason.contains(&definition.job_name(**number));
         let by_id = jobs
@@ -157,6 +158,8 @@ impl Handler for Templates {
             .collect()
     }
 
+    /// The pool can choose the GPUs or the time limit only if the submit template has a placeholder
+    /// for them.
     fn job_shape(&self, definition: &Definition) -> JobShape {
         let [submit, _, _] = commands(definition);
         JobShape {
@@ -206,7 +209,8 @@ fn expand_template(template: &str, values: &[(&str, String)]) -> String {
 /// The time limit substituted into templates when the job has none.
 const DEFAULT_MINUTES: u64 = 24 * 60;
 
-/// Returns the user's submit, list and cancel templates.
+/// Returns the user's submit, list and cancel templates. Other batch systems have no templates, and
+/// get the shell command `false`, which always fails.
 fn commands(definition: &Definition) -> [&str; 3] {
     if let BatchSystem::Command {
         submit,

@@ -19,7 +19,9 @@ impl Key {
             KeyKind::Foreman => {
                 matches!(name.split_once('/'), Some((site, own)) if is_name(site) && is_name(own))
             }
+            // The 32-byte hash of an invitation's secret.
             KeyKind::Token => is_hex(name, 64),
+            // The 64-bit id of a replica or a master.
             KeyKind::Member | KeyKind::Primary => is_hex(name, 16),
             KeyKind::Revocation | KeyKind::Setting => {
                 (1..=REGISTERED_NAME_BYTES_MAX).contains(&name.len())
@@ -63,6 +65,7 @@ impl Grant {
 impl Member {
     /// Returns whether the id and names are valid and the addresses are within their limits.
     pub fn is_within(&self) -> bool {
+        // In Raft, the id 0 means "no node".
         self.node.0 != 0
             && is_name(&self.peer.site)
             && is_name(&self.peer.name)

@@ -28,7 +28,8 @@ pub enum Standing {
     Current,
     /// Issued by an earlier authority that is still trusted.
     Superseded,
-    /// Requested by a host other than the holder's, and trusted only until that host is revoked.
+    /// Another host requested this certificate for the holder, so revoking that host would revoke
+    /// this certificate too.
     OfOtherHost,
     /// Revoked, or issued by an authority that is no longer trusted.
     Refused,
@@ -86,7 +87,8 @@ pub struct RenewalAttempts {
     failures: u32,
     /// The time of the last attempt.
     at_ms: u64,
-    /// The version of the trust list at the last attempt.
+    /// The version of the trust list (the trusted authorities and revoked keys) at the last
+    /// attempt.
     trust: u64,
 }
 
@@ -200,6 +202,8 @@ mod tests {
 
     #[test]
     fn failing_renewals_are_retried_about_twice_a_minute() {
+        // The authority either does not answer, or its clock is 400 days behind, so that its new
+        // certificates have already expired.
         for authority_ms in [None, Some(START_MS)] {
             let mut holder = Holder::new(CERTIFICATE_LIFE_MS);
             for second in 0..3_600 {
@@ -217,12 +221,16 @@ mod tests {
     #[test]
     fn clock_correction_or_key_rotation_triggers_immediate_renewal() {
         let mut holder = Holder::new(CERTIFICATE_LIFE_MS);
+        // The clocks are a year ahead. Once they are corrected, the new certificate is not valid
+        // yet, and is renewed at once although the last attempt failed.
         let ahead_ms = START_MS + 365 * DAY_MS;
         holder.step(ahead_ms, Some(ahead_ms), 0);
         holder.step(ahead_ms + 2 * DAY_MS, None, 0);
         assert_eq!(holder.held.need(START_MS), Need::Recovery);
         assert_eq!(holder.step(START_MS, Some(START_MS), 0), Need::Nothing);
 
+        // A renewal fails. A key rotation then raises the trust list's version from 0 to 1, which
+        // ends the back-off.
         let now_ms = START_MS + 2 * DAY_MS;
         assert_eq!(holder.step(now_ms, None, 0), Need::Renewal);
         holder.held.standing = Standing::Superseded;

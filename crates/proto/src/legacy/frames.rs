@@ -56,7 +56,8 @@ pub(crate) fn encode(frame: &Frame, version: u16, bytes: &mut Vec<u8>) -> (Frame
     let is_v1 = version < LAST_VERSION;
     // First replace a frame that version 8 lacks.
     let replacement = substitute_for_v8(frame).or_else(|| super::v9::substitute(frame));
-    // Version 1 lacks further frames, including `Recall`, which has just replaced any `Revise`.
+    // Then, for version 1, replace a frame that only version 8 has. `Revise` is the only frame that
+    // takes both steps: it has just become a `Recall`, which version 1 lacks too.
     let replacement = substitute_for_v1(replacement.as_ref().unwrap_or(frame))
         .filter(|_| is_v1 && (replacement.is_none() || matches!(frame, Frame::Revise(_))))
         .or(replacement);
@@ -178,6 +179,7 @@ pub(crate) fn decode(version: u16, header: Header, payload: &[u8]) -> Result<Fra
     } else if kind == FrameKind::StatusReply {
         decode_status(schema, payload)
     } else {
+        // All other kinds have the current format. `read::<()>` checks that no bytes are left over.
         let (frame, rest) = Frame::decode_payload(kind, payload)?;
         read::<()>(rest).map(|()| frame)
     }
@@ -350,6 +352,7 @@ fn encode_assign(assign: &Assign, is_v1: bool, bytes: &mut Vec<u8>) {
 
 fn decode_offer(version: u16, schema: u16, payload: &[u8]) -> Result<Frame, DecodeError> {
     let ((host, shapes), rest) = take(payload)?;
+    // Schema 7 added the CPU level.
     let processor_level = read_since(7, schema, rest)?;
     let capabilities = capabilities_of(version);
     Ok(Offer {
@@ -442,6 +445,7 @@ fn encode_demand(demand: &Demand, is_v1: bool, bytes: &mut Vec<u8>) {
 
 fn decode_demand(schema: u16, payload: &[u8]) -> Result<Frame, DecodeError> {
     let (tasks, rest): (Vec<(Resources, Span, u64)>, _) = take(payload)?;
+    // Schema 4 added `drained`, and schema 6 added the features of each group of tasks.
     let (drained, rest) = if schema >= 4 {
         take(rest)?
     } else {
@@ -490,6 +494,7 @@ fn encode_status(status: &StatusReply, is_v1: bool, bytes: &mut Vec<u8>) {
 
 fn decode_status(schema: u16, payload: &[u8]) -> Result<Frame, DecodeError> {
     let ((epoch, rss_bytes, tasks, losses, links, notes, cache, sites), rest) = take(payload)?;
+    // Schema 3 added `failed` and `master`, and schema 8 added `pools`.
     let ((failed, master), rest) = if schema >= 3 {
         take(rest)?
     } else {

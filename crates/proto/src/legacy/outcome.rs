@@ -26,6 +26,7 @@ pub struct RunResult {
     stdout: CapturedStream,
     stderr: CapturedStream,
     outputs: Vec<OutputEntry>,
+    /// Not encoded here, but in the list that follows the payload.
     #[serde(skip)]
     more: ExtraMeasurements,
 }
@@ -103,6 +104,7 @@ pub fn read_measurements<'a>(
     results: impl Iterator<Item = &'a mut RunResult>,
 ) -> Result<(), DecodeError> {
     if schema < RESULT_SCHEMA.into() {
+        // Older schemas have no extra measurements, so only check that no bytes are left over.
         return tagged::read(rest);
     }
     let mut list = tagged::read::<Vec<ExtraMeasurements>>(rest)?.into_iter();
@@ -235,6 +237,7 @@ fn downgrade_failure_to_v1(failure: &mut Failure) {
 impl From<&model::RunResult> for Box<RunResult> {
     fn from(run: &model::RunResult) -> Box<RunResult> {
         let usage = run.measured;
+        // The legacy format keeps these fields in one list, together with the outputs.
         let list = outputs::join(
             &run.outputs,
             &run.dropped_files,

@@ -38,9 +38,9 @@ pub enum EntryKind {
     Attributed(FileAttributes),
     /// An archive.
     Packed,
-    /// A file that was dropped for [`DropReason::Unnamed`].
+    /// A file that was dropped because the task did not name it as an output.
     Unnamed,
-    /// A file that was dropped for [`DropReason::Special`].
+    /// A file that was dropped because it is a special file, such as a socket.
     Special,
     /// A [`LowerLimit`].
     LowerLimit,
@@ -50,13 +50,14 @@ pub enum EntryKind {
     UnchangedPack,
     /// A file at its site, with attributes.
     AttributedAtSite(FileAttributes),
-    /// An output that was written straight to the task template's `direct_dir` instead of a store.
-    /// The number identifies the file in that directory. Since wire version 10.
+    /// An output that was written straight to a directory (the task's `direct_dir`) instead of a
+    /// store. The number identifies the file in that directory. Since wire version 10.
     Direct(FileAttributes, u64),
 }
 
 /// Remembers where the dropped files and limits were in a decoded list, so that the list can be
-/// re-encoded exactly. It has one slot for each dropped file, followed by one for each limit.
+/// re-encoded exactly. It lists the dropped files first, and then the limits. For example, the list
+/// `[limit, returned, dropped]` gives the indexes `[2, 0]`.
 ///
 /// An empty layout means the default order: returned files, dropped files, limits, with zeros in
 /// all unused fields. This release always writes that order. Earlier workers mix dropped special
@@ -64,7 +65,8 @@ pub enum EntryKind {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ListLayout(ThinVec<EntrySlot>);
 
-/// The position and the unused fields of an entry for a dropped file or a limit.
+/// Where a dropped file or a limit was in the encoded list. `digest` and `executable` mean nothing
+/// for such an entry, and are kept only so that it encodes to the same bytes again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct EntrySlot {
     index: usize,
