@@ -131,7 +131,8 @@ pub const WORKER_DISK_BYTES: u64 = 100 << 30;
 pub const COUNTED_MAX: usize = 16;
 /// Maximum number of distinct kinds of worker with counted resources in an offer.
 pub const COUNTED_WORKERS_MAX: usize = 128;
-/// Maximum number of recent batch jobs whose workers are described to the pools.
+/// A pool learns the size of its workers from the batch jobs that it started recently. This is the
+/// maximum number of jobs in that sample.
 pub const WORKER_SAMPLES_MAX: usize = 32;
 /// Maximum number of pool status notes in a frame.
 pub const POOL_NOTES_MAX: usize = 32;
@@ -162,8 +163,8 @@ pub const WINDOW_BYTES_MAX: u64 = 256 << 20;
 pub const WINDOW_BUDGET_BYTES: u64 = 2 * WINDOW_BYTES_MAX;
 /// Maximum number of digests in one bulk request.
 pub const DIGESTS_PER_REQUEST_MAX: usize = 1_024;
-/// Maximum number of ranges of chunk groups in one bulk request. A partly received file has few
-/// gaps.
+/// Maximum number of separate parts of a file that one download request asks for. The limit is low
+/// because a partly received file has few gaps.
 pub const PARTS_PER_REQUEST_MAX: usize = 64;
 /// Files of at least this size are first sought at other workers of the site or at their source
 /// URL. The parent can send a smaller file faster than another source can be found.
@@ -261,7 +262,8 @@ pub const RUNS_MAX: usize = 1_024;
 /// Maximum number of results that a foreman or worker keeps for a disconnected parent.
 pub const RESULTS_HELD_MAX: usize = 1_000_000;
 
-/// Maximum number of drained hosts and sites of one master.
+/// Maximum number of hosts and sites that one master has drained, which means that they get no new
+/// tasks.
 pub const DRAINS_MAX: usize = 1_024;
 
 // Users.
@@ -304,11 +306,12 @@ pub const OPEN_BYTES_MAX: u64 = 8 << 30;
 pub const OPEN_TASK_OVERHEAD_BYTES: u64 = 128;
 /// The largest task number. It must fit the `int` that the Work Queue API uses.
 pub const TASK_NUMBER_MAX: u64 = i32::MAX as u64;
-/// Maximum number of ranges of task numbers for which a master remembers which of its starts
-/// (incarnations) issued the numbers.
+/// A master remembers which task numbers it issued after each restart, for example 1 to 500 before
+/// the first restart and 501 to 900 after it. This is the maximum number of such ranges.
 pub const ISSUED_RANGES_MAX: usize = 4_096;
-/// How much a standby raises the epoch when it takes over. The replaced master gains one epoch per
-/// restart, so it will not catch up.
+/// How much a standby raises the epoch when it takes over. The epoch is a counter, and peers obey
+/// the master with the highest value. The replaced master adds only 1 per restart, so it will not
+/// catch up.
 pub const TAKE_OVER_EPOCHS: u32 = 1_000;
 /// Maximum number of task events that a master remembers for `muster explain`.
 pub const HISTORY_MAX: usize = 65_536;
@@ -356,7 +359,8 @@ pub const KIND_BYTES_MAX: usize = 4 << 10;
 /// together fit a frame.
 pub const KINDS_BYTES_MAX: usize = 128 << 10;
 
-// The catalog.
+// The catalog: a Raft-replicated directory. Its entries, such as projects, sites and settings, are
+// called items.
 
 /// Maximum number of addresses per process.
 pub const ADDRESSES_MAX: usize = 8;
@@ -366,16 +370,16 @@ pub const ADDRESS_BYTES_MAX: usize = HOST_BYTES_MAX + 6;
 pub const REGISTERED_NAME_BYTES_MAX: usize = 3 * (NAME_BYTES_MAX + 1);
 /// Maximum bytes in a setting's value.
 pub const SETTING_BYTES_MAX: usize = 16 << 10;
-/// The shortest lease. It spans several elections, so that no registration expires because of a
-/// leader change.
+/// The shortest lifetime of a registration in the catalog. It spans several elections, so that no
+/// registration expires because of a leader change.
 pub const LEASE_MIN: Span = Span::secs(10);
-/// The longest lease; ten years, for invitations and the like.
+/// The longest lifetime of a registration: ten years, for invitations and the like.
 pub const LEASE_MAX: Span = Span::secs(10 * 365 * 86_400);
 /// Maximum number of items per kind: five times the number of projects that the catalog must list
 /// within 50 ms.
 pub const ITEMS_PER_KIND_MAX: usize = 50_000;
-/// Maximum number of primary records. At the limit, the catalog evicts the oldest record of a
-/// stopped master.
+/// Maximum number of records that say which master is a project's primary. At the limit, the
+/// catalog evicts the oldest record of a stopped master.
 pub const PRIMARIES_MAX: usize = 4_096;
 /// Maximum bytes of records that a primary buffers for its standby. A standby that lags further
 /// resynchronises from the start.
@@ -446,7 +450,8 @@ pub const MOVES_MAX: u8 = 2;
 pub const AT_ONCE_MAX: Span = Span::secs(10);
 /// Maximum number of tasks that a site reports as waiting, or that a parent recalls at once.
 pub const RECALLED_MAX: usize = 1_000;
-/// Maximum number of free shapes in a foreman's report. The largest shapes are reported.
+/// A foreman reports the unused resources of its workers as shapes. It reports at most this many
+/// shapes, and chooses the largest.
 pub const FREE_SHAPES_MAX: usize = 64;
 /// Maximum number of people whose usage at other sites is sent to a foreman.
 pub const SHARING_PEOPLE_MAX: usize = 256;

@@ -6,9 +6,10 @@
 //! number is also recorded with the incarnation that issued it. An incarnation is one lifetime of
 //! the master process.
 //!
-//! A backup and its original share only the incarnations from before the backup. So if two masters
-//! agree on a task's number and incarnation (its [`TaskIdentity`]), they also agree on all tasks
-//! with lower numbers.
+//! A task's number and incarnation form its [`TaskIdentity`]. Suppose that two masters both say
+//! that incarnation A issued task 90. A was a single process, so both got their state from A, after
+//! it had issued 90. Numbers are issued in order, so that state already held tasks 1 to 89.
+//! Comparing one identity therefore shows that the masters agree on all earlier tasks too.
 
 use serde::{Deserialize, Serialize};
 
@@ -34,7 +35,8 @@ pub struct IssuedRange {
     pub first: TaskId,
     pub last: TaskId,
     pub incarnation: Incarnation,
-    /// A lower bound on the master epoch in the attempt numbers of these tasks.
+    /// The master's epoch, a counter that grows with each restart, when the range began. No attempt
+    /// of these tasks has a lower epoch.
     pub epoch: Epoch,
 }
 
@@ -92,13 +94,13 @@ impl Numbering {
         self.range_of(task).is_some()
     }
 
-    /// Returns whether a number was skipped after a restore, because another copy of the state may
-    /// have issued it.
+    /// Returns whether a number was skipped after a restore, because the original master may have
+    /// issued it after the backup.
     pub fn is_skipped(&self, task: TaskId) -> bool {
         (TaskId(1)..=self.last_used).contains(&task) && !self.is_issued(task)
     }
 
-    /// Returns the greatest number issued before the master was last restored from a copy.
+    /// Returns the greatest number issued before the master was last restored from a backup.
     pub fn last_before_copy(&self) -> Option<TaskId> {
         let mut ends = self.issued.iter().rev().map(|range| range.last);
         ends.find(|last| self.is_skipped(TaskId(last.0.saturating_add(1))))
@@ -193,8 +195,10 @@ mod tests {
 
     #[test]
     fn the_oldest_incarnations_are_forgotten_and_their_numbers_stay_issued() {
+        // Tasks 1 to 3 are issued, and a restore skips 4 to 100.
         let mut numbering = Numbering::consecutive(MasterId(7), 3);
         numbering.last_used = TaskId(100);
+        // Incarnation n then issues only task n, until there are too many ranges to keep.
         let starts = 101..=200 + ISSUED_RANGES_MAX as u64;
         for start in starts.clone() {
             numbering.incarnation = Incarnation(start);

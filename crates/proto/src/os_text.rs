@@ -4,9 +4,9 @@
 //! text. A byte `b` that cannot be stored directly is encoded as the private-use character U+EF00 +
 //! `b`.
 //!
-//! If a real name contains one of these private-use characters, that character is escaped byte by
-//! byte too. So is [`SLOT_MARK`], the placeholder for a task's slot number. Every name therefore
-//! has one encoding and decodes unchanged.
+//! For example, `caf\xe9` becomes `caf` followed by U+EFE9. A name that really contains U+EFE9
+//! would then be ambiguous, so each UTF-8 byte of such a character is escaped too. The same applies
+//! to [`SLOT_MARK`], the placeholder for a task's slot number.
 
 use std::borrow::Cow;
 

@@ -1,8 +1,9 @@
 //! Results and outcomes. An attempt, which is one execution of a task, either produces a result or
 //! is lost. A task has exactly one final outcome.
 //!
-//! A task is leased ahead if a site receives it before its predecessors have finished. An in-place
-//! task runs in the user's own directory instead of a sandbox.
+//! Terms: a task is leased ahead if a site receives it before the tasks that it depends on, its
+//! predecessors, have finished. An in-place task runs in the user's own directory instead of a
+//! sandbox. A task asks to be continued from its checkpoint by exiting with `EXIT_CODE_RESTART`.
 
 mod files;
 mod lower_limit;
@@ -86,10 +87,10 @@ pub struct RunResult {
     pub interruption: Option<Box<Interruption>>,
     /// The worker's site, if the worker's foreman is a child of another foreman.
     pub site: Option<Box<str>>,
-    /// The checksum of the predecessors' results that the attempt used, if the task was leased
-    /// ahead.
+    /// Set if the task was leased ahead: a checksum that tells the master which results of the
+    /// predecessors the attempt used.
     pub basis: Basis,
-    /// Whether the template prefers Bash and the shell command ran in Bash. Earlier releases use
+    /// Whether the task asked for Bash and its shell command did run in Bash. Earlier releases use
     /// `sh`.
     pub ran_in_bash: bool,
     /// The names of some processes that still ran when the task ended, and were killed.
@@ -442,7 +443,7 @@ pub enum Loss {
     FastAbort,
     /// A helper process of the worker died.
     WorkerFault,
-    /// The worker's disk was full.
+    /// The worker's disk was full, possibly because of the task.
     NoSpace,
     /// An input did not arrive.
     NotStaged,
@@ -529,7 +530,7 @@ impl fmt::Display for Loss {
 pub struct Outcome {
     pub task: TaskId,
     pub kind: OutcomeKind,
-    /// The number of attempts that were made in this epoch.
+    /// The number of attempts since the master last started.
     pub attempts: u32,
     /// The site of the accepted attempt; empty if there is none.
     pub site: Arc<str>,
@@ -545,10 +546,10 @@ pub struct Outcome {
 pub struct MixedInput {
     /// The task that produced the outputs.
     pub producer: TaskId,
-    /// The first task that read the earlier contents.
+    /// The first task that read the output before it was lost.
     ///
-    /// Equals `producer` in a special case: no task read the earlier contents, but the producer's
-    /// outputs now come from two different attempts.
+    /// If no task read the lost output, this equals `producer`. The report then means that the
+    /// producer has several outputs, some from its earlier attempt and some from the recomputation.
     pub earlier_reader: TaskId,
 }
 

@@ -18,9 +18,9 @@ use crate::os_text;
 ///
 /// Invalid UTF-8 and control characters are escaped as described in [`os_text`].
 ///
-/// An input may lie outside its task's directory, as in `../shared.dat`. Each leading `..` is then
-/// stored as the escaped component [`PARENT`]. Only decoding, as in `as_bytes`, turns it back into
-/// `..`.
+/// Some inputs lie outside their task's directory, such as `../shared.dat`. Each leading `..` is
+/// then stored as [`PARENT`], which the file system treats as an ordinary name, so joining stays
+/// safe. Code that wants the real `..` must decode the path, for example with `as_bytes`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[serde(transparent)]
 pub struct RelPath(Box<str>);
@@ -218,6 +218,7 @@ mod tests {
             RelPath::of_bytes(b"../../a").map(|path| path.levels_up()),
             Ok(2)
         );
+        // U+EF2F is an escaped `/`, and U+EF2E is an escaped `.`.
         let hostile = [
             "\u{ef2f}",
             "a/\u{ef2e}",

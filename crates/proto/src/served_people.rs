@@ -16,7 +16,7 @@ pub struct ServedPeople {
 }
 
 impl ServedPeople {
-    /// Returns whether the template's submitter may run tasks.
+    /// Returns whether tasks with the settings in `template` may run, based on their submitter.
     pub fn allow(&self, template: &Template) -> bool {
         self.allow_person(template.submitter.as_deref())
     }

@@ -1,9 +1,9 @@
-//! Groups task sizes into classes, for use by the schedulers and by the pools that start workers.
+//! The size of a task, meaning its resources and time limit, and how similar sizes are grouped.
 //!
-//! Every task may have a different memory request. To keep the scheduling cost per task bounded,
-//! similar sizes are grouped into a class called a **step**: each resource and the time limit are
-//! rounded up to a power of two. For example, 300 MiB and 500 MiB are in the same step. A step is
-//! only an index, and every task keeps its exact request.
+//! Every task may request a different amount of memory, and looking at each distinct size would
+//! make scheduling slow. Sizes are therefore rounded up to powers of two, and the sizes that round
+//! to the same value form a **step**. For example, 300 MiB and 500 MiB are both in the 512 MiB
+//! step. Steps are only used to look tasks up, and every task keeps its exact request.
 
 use crate::wire::WaitingTasks;
 use crate::{Resources, Span};
@@ -82,6 +82,7 @@ impl WaitingTasks {
     pub fn with_size(&self, size: Size) -> WaitingTasks {
         WaitingTasks {
             resources: size.resources,
+            // `span` is the time limit if the tasks have one. Otherwise it stays unchanged.
             span: self.time_limit().map_or(self.span, |_| size.time),
             ..self.clone()
         }

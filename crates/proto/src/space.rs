@@ -86,9 +86,9 @@ impl DiskSpace {
 
     /// Returns the size limit of a cache that currently holds `stored` bytes.
     ///
-    /// The usable space is the cache's current size plus the free space. The cache leaves a quarter
-    /// of that to sandboxes and other programs. This reserve is at least the low-space threshold
-    /// (see `is_short`) and at most `RESERVE_BYTES_MAX`.
+    /// For example, a cache of 30 GiB on a disk with 50 GiB free could grow to 80 GiB. It leaves a
+    /// quarter of that to sandboxes and other programs, so its limit is 60 GiB. The part left free
+    /// is at least the threshold of `is_short`, and at most `RESERVE_BYTES_MAX`.
     pub fn cache_limit(self, stored: u64) -> u64 {
         let usable_bytes = stored.saturating_add(self.free_bytes);
         usable_bytes
@@ -132,6 +132,7 @@ mod tests {
 
     #[test]
     fn the_limit_of_a_cache_does_not_depend_on_how_full_the_cache_is() {
+        // Cache and free space always add up to 800 bytes, and the cache may use three quarters.
         for stored in [0, 300, 800] {
             assert_eq!(DiskSpace::new(1_000, 800 - stored).cache_limit(stored), 600);
         }
@@ -139,6 +140,7 @@ mod tests {
 
     #[test]
     fn cache_limit_is_zero_on_a_nearly_full_disk() {
+        // 100 bytes (10 %) must stay free, but even an empty cache would leave only 90.
         assert_eq!(DiskSpace::new(1_000, 50).cache_limit(40), 0);
     }
 }

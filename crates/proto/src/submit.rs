@@ -36,7 +36,8 @@ impl OutputDir {
     }
 }
 
-/// The ensemble rows for the next `count` tasks in a submit frame.
+/// Tells the master which ensemble rows a client is submitting. For example, `row` 10 and `count` 3
+/// mean that the next three tasks in the frame come from rows 10, 11 and 12.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rows {
     /// The first row, counted from 0.
@@ -47,7 +48,8 @@ pub struct Rows {
     pub digest: u64,
 }
 
-/// A run-length entry that maps consecutive task ids to consecutive ensemble rows.
+/// A range of consecutive tasks that come from consecutive ensemble rows, such as tasks 101 to 103
+/// from rows 10 to 12.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RowRun {
     pub first: TaskId,

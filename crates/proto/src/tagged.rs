@@ -18,10 +18,10 @@ use crate::wire::bounded_decoder;
 /// it would give a wrong result, and otherwise `ignorable`. The Rust field name is also the encoded
 /// name.
 ///
-/// `kinds: TAG of LIST` is for a field `LIST` of `Sentence` values, which are messages with both a
-/// text and a typed value. With `kinds: note_kinds of notes`, the field `notes` encodes only the
-/// texts. The typed values ([`Kinds`](crate::reason::Kinds)) go into an extra ignorable field
-/// `note_kinds`, which JSON omits.
+/// `kinds: note_kinds of notes` is for a list of status messages (`Sentence` values), here the
+/// field `notes`. Each message has a text and a typed value, but `notes` encodes only the texts.
+/// This option sends the typed values ([`Kinds`](crate::reason::Kinds)) in an extra ignorable field
+/// named `note_kinds`, which JSON omits.
 ///
 /// `field + [a, b] via module` encodes the three fields `field`, `a` and `b` as one fixed field.
 /// `module::join` combines them for encoding, and `module::split` returns a struct with the
@@ -107,6 +107,7 @@ macro_rules! tagged_fields {
 
                 #[inline]
                 fn visit_seq<A: SeqAccess<'de>>(self, mut parts: A) -> Result<$name, A::Error> {
+                    // The error for input that ends too early.
                     let cut = || A::Error::invalid_length(0, &self);
                     $(
                         let $fixed = parts.next_element()?.ok_or_else(cut)?;
@@ -367,6 +368,7 @@ mod tests {
             number: 7,
             ..FutureVersion::default()
         };
+        // `number` is 7, and the list of tagged fields has length 0.
         assert_eq!(bytes_of(&extended), [7, 0]);
         assert_eq!(read(&bytes_of(&CurrentVersion { number: 7 })), Ok(extended));
     }

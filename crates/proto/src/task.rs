@@ -1,7 +1,8 @@
 //! Tasks. Each task consists of a template, which it shares with other tasks, and its own body.
 //!
-//! A submit is a group of tasks that one person submitted together. A task is leased ahead if a
-//! site receives it before its predecessors have finished.
+//! A submit is a group of tasks that one person submitted together. A task's predecessors are the
+//! tasks that it depends on. A task is leased ahead if a site receives it before its predecessors
+//! have finished. A scheduler's children are the workers and foremen to which it gives tasks.
 
 mod changes;
 mod destination;
@@ -90,8 +91,8 @@ pub struct Template {
     pub submit: Option<SubmitKey>,
     /// The capabilities that the task bodies require of a worker. Set by the master.
     pub body_needs: Capabilities,
-    /// The counted resources, such as licences, that each task occupies. The master removes the
-    /// project-wide resources from this set.
+    /// The counted resources, such as licences, that each task occupies. Some of them belong to the
+    /// whole project and not to a worker; the master removes those from this set.
     pub counted: Counted,
     /// The share of a single GPU that each task uses, in thousandths; 0 for exclusive GPUs. Earlier
     /// releases give the task the whole device.
@@ -117,9 +118,9 @@ pub struct Template {
     /// The options as last submitted, before any `muster update`. Set by the master when the tasks
     /// are updated.
     pub submitted_options: Option<Box<TaskChanges>>,
-    /// The original template, if `muster update` derived this template from another. Tasks of both
-    /// templates count against the same limits, such as `running_max`. Only set if `submit` is
-    /// `None`.
+    /// `muster update` gives the tasks that it changes a new template, but they must still share
+    /// limits such as `running_max` with the unchanged tasks. If there is no `submit` to group them
+    /// by, this field names the original template.
     pub first_template: Option<crate::TemplateId>,
 }
 
@@ -655,8 +656,9 @@ impl TaskBody {
         self.progress.as_ref()?.lease_ahead.as_ref()
     }
 
-    /// Returns the checksum of the predecessor results that arrived after the task was leased
-    /// ahead. Returns zero for other tasks.
+    /// For a task that is leased ahead, returns a checksum that identifies its predecessors'
+    /// results. It covers only the results that arrived after the lease. Returns zero for other
+    /// tasks.
     #[inline]
     pub fn basis(&self) -> Basis {
         self.lease_ahead().map_or(Basis(0), |lease| lease.basis)
@@ -731,9 +733,9 @@ impl Template {
             || !self.streams.is_empty()
     }
 
-    /// Returns whether these tasks may be put in a reserve, from which a site starts tasks while
-    /// the master is unreachable. Reserve tasks may run twice, and the master cannot limit how many
-    /// run.
+    /// Returns whether a site may keep these tasks in reserve, to start them while the master is
+    /// unreachable. Such a task may run twice, so it must have no side effects. It must also have
+    /// no limit on concurrency or start rate, because the master could not enforce the limit.
     pub fn suits_reserve(&self) -> bool {
         !self.has_side_effects() && self.running_max.is_none() && self.start_interval.is_none()
     }

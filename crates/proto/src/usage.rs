@@ -4,8 +4,9 @@
 //! their rows towards the master. A row's totals only increase, so a duplicate or late copy can be
 //! ignored.
 //!
-//! An account is the key of a row, not a login. A task account sums one person's attempts for one
-//! project at one site. A pool account sums the batch jobs in which a pool runs its workers.
+//! An account says what the time is charged to. Most accounts sum one person's attempts for one
+//! project at one site. Each pool, a group of workers that run as batch jobs, also has an account,
+//! which sums the time of those jobs.
 
 use std::collections::BTreeMap;
 
@@ -76,7 +77,7 @@ pub struct RunCost {
     pub gpus_milli: u32,
 }
 
-/// All rows that a master or foreman has recorded.
+/// The ledger: all rows that a master or foreman has recorded.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UsageTable {
     accounts: BTreeMap<UsageAccount, AccountUsage>,
@@ -207,7 +208,7 @@ impl Usage {
 }
 
 impl RunCost {
-    /// Returns the cost of a template's attempts.
+    /// Returns the cost of an attempt whose task has the settings in `template`.
     pub fn of(template: &Template) -> RunCost {
         RunCost {
             person: template.submitter.as_deref().unwrap_or(OWNER).to_owned(),

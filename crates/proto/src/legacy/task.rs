@@ -15,7 +15,7 @@ use crate::task::{
 };
 use crate::{Digest, RelPath, Resources, Span, TaskId};
 
-/// The earlier form of [`model::Template`].
+/// The earlier form of [`model::Template`], the settings that many tasks share.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Template {
     command: Command,
@@ -27,7 +27,7 @@ pub struct Template {
     category: String,
 }
 
-/// The earlier form of [`model::TaskBody`].
+/// The earlier form of [`model::TaskBody`], the arguments and files of a single task.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct TaskBody {
     words: Argv,
@@ -110,8 +110,11 @@ impl TaskBody {
         downgrade_files_to_v1(&mut self.inputs, &mut self.outputs);
     }
 
-    /// Lets required outputs exist before the task starts, because wire version 8 passes an earlier
-    /// attempt's outputs as inputs.
+    /// Lets required outputs exist before the task starts.
+    ///
+    /// Wire version 8 resumes a task by sending the outputs that an earlier attempt saved as
+    /// inputs. These files are therefore in the sandbox from the start, and must still count as
+    /// outputs.
     pub(super) fn accept_saved_outputs(&mut self) {
         allow_existing_outputs(&mut self.outputs);
     }

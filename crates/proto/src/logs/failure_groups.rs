@@ -70,7 +70,8 @@ impl FailureGroups {
     /// come first.
     pub fn largest(&self) -> Vec<(u64, TaskRecord)> {
         let mut repaired = TaskSet::default();
-        // Go from newest to oldest, so that a success repairs a whole chain of retries.
+        // Go from newest to oldest, because a retry can itself be retried. If task 1 was retried as
+        // 5, and 5 as 9, the success of 9 first repairs 5, which then repairs 1.
         for (failed, retry) in self.retries.iter().rev() {
             if self.succeeded.contains(*retry) || repaired.contains(*retry) {
                 repaired.insert(*failed);

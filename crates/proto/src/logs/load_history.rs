@@ -95,10 +95,10 @@ impl LoadHistory {
         let end_ms = self.samples.last().map_or(0, |last| last.at_ms);
         let mut age_divisor = AGE_DIVISOR;
         while self.samples.len() > SAMPLES_MAX / 4 * 3 {
-            // A merged sample may span only a fraction of the whole history, so that a chart of the
-            // whole history stays detailed. It may also span only a fraction of its own age, so
-            // that recent samples stay short. Each pass doubles both limits, and a divisor of 0
-            // removes them.
+            // Two limits keep merged samples short. In the first pass, a sample may span 1/400 of
+            // the whole history, so that a chart of it stays detailed. It may also span only 1/100
+            // of its age, for example one minute if it is 100 minutes old. Each pass doubles both
+            // limits, and a divisor of 0 removes them.
             let longest_ms = (end_ms - begin_ms) / (4 * age_divisor).max(1);
             self.samples.dedup_by(|next, previous| {
                 let span_max_ms = longest_ms.min((end_ms - next.at_ms) / age_divisor.max(1));
@@ -129,6 +129,7 @@ mod tests {
     #[test]
     fn downsampling_preserves_total_run_time_and_recent_samples() {
         let mut history = LoadHistory::default();
+        // `(at_ms, span_ms)` of 30 days of one-minute samples, then of 4 000 one-second samples.
         let minutes = (1..=43_200).map(|minute| (minute * 60_000, 60_000));
         let seconds = (1..=4_000).map(|second| (43_200 * 60_000 + second * 1_000, 1_000));
         let mut run_ms = 0;
@@ -138,6 +139,7 @@ mod tests {
                 span_ms,
                 ..LoadSample::default()
             };
+            // Three tasks run all the time. The 40 sites are more than `SITES_MAX`.
             sample.add_run_time(&format!("site{}", number % 40), 3 * span_ms);
             run_ms += 3 * span_ms;
             history.add(sample);
@@ -153,6 +155,7 @@ mod tests {
                 .iter()
                 .all(|sample| sample.run_ms.len() <= SITES_MAX)
         );
+        // No sample spans more than two hours, and the last 60 samples are not merged.
         assert!(samples.iter().all(|sample| sample.span_ms <= 2 * 3_600_000));
         assert!(
             samples

@@ -17,7 +17,7 @@ pub struct SiteTask {
     /// The site; empty in logs of earlier releases.
     #[serde(default)]
     pub site: String,
-    /// The invited person who submitted the task, or the text `owner` for the project's owner.
+    /// The name of the person who submitted the task, or the text `owner` for the project's owner.
     pub person: String,
     /// The name of the master or foreman that leased the task to this site.
     pub project: String,
@@ -46,12 +46,12 @@ pub struct SiteTask {
     /// Whether a user cancelled the task. A cancellation is not counted as a failure.
     #[serde(skip_serializing_if = "is_default")]
     pub is_cancelled: bool,
-    /// The project's master. `None` marks a line from an earlier release. Those lines are imported
-    /// once into the usage ledger, the site's accounting of core time.
+    /// The project's master, or `None` if an earlier release wrote the line. The site imports such
+    /// old lines once into its usage ledger, the table of who has used how much core time.
     #[serde(skip_serializing_if = "is_default")]
     pub master: Option<MasterId>,
-    /// If set, this is an accounting line instead of a task. The value is the batch job time that
-    /// the site has used since the previous accounting line.
+    /// If set, the line does not describe a task. Instead, it records how much batch job time the
+    /// site has used since the previous line of this kind.
     #[serde(skip_serializing_if = "is_default")]
     pub paid: Option<Usage>,
 }

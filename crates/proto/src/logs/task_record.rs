@@ -48,14 +48,15 @@ pub struct TaskRecord {
     pub input_bytes: u64,
     #[serde(default, skip_serializing_if = "is_zero")]
     pub output_bytes: u64,
-    /// The task's straggler threshold, as a percentage of its category's mean run time.
+    /// The run time at which the task counts as too slow, as a percentage of the mean run time in
+    /// its category. For example, 300 means three times the mean.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fast_abort_percent: Option<u32>,
     /// The number of the task that retries this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retried_as: Option<TaskId>,
-    /// Only used if this record stands for a group of tasks with the same failure: how many of
-    /// those tasks succeeded when retried.
+    /// A failure summary uses one record to represent all tasks with the same error. There, this
+    /// field counts the tasks that succeeded when retried. It is unused elsewhere.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub repaired: u64,
     /// Set if an input was recomputed, and other tasks have read a different version of it.
@@ -92,14 +93,14 @@ pub struct TaskRecord {
     /// a retry can resume it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_checkpoints: bool,
-    /// The invited person who submitted the task.
+    /// The person who submitted the task, unless that is the project's owner.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub submitter: Option<String>,
     /// The phase of an open task, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub open_phase: Option<Phase>,
-    /// The first task of the master's scheduling queue in which this task waits. The project
-    /// overview lists each queue's reason for waiting under the id of the queue's first task.
+    /// Identifies the queue in which this task waits at the master, by the id of the queue's first
+    /// task. Use this id to look up why the queue waits in the project overview.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first_in_queue: Option<TaskId>,
 }

@@ -71,7 +71,8 @@ impl TaskWork {
             .submitted_files()
             .chain(predecessor_outputs)
             .map(|input| to_logged_file(input.file));
-        // Direct inputs bypass the file store, so their 48-bit id is a hash of their number.
+        // Direct inputs bypass the master's file store, and have a number instead of a digest. Hash
+        // that number to get a 48-bit id like that of other files.
         let direct = body
             .direct_inputs
             .iter()
@@ -85,6 +86,7 @@ impl TaskWork {
         let direct = outputs()
             .filter(|output| output.direct_number.is_some())
             .map(|output| output.file);
+        // The user gets the files that travel through the master, and those that bypass it.
         let returned = result
             .iter()
             .flat_map(|result| result.travelling())
@@ -143,6 +145,7 @@ fn to_logged_file(file: FileRef) -> LoggedFile {
 /// Returns the `count_max` largest files, and one combined entry for the rest. The combined entry
 /// has the XOR of their ids and the sum of their sizes. Empty files are omitted.
 fn keep_largest(files: impl Iterator<Item = LoggedFile>, count_max: usize) -> Vec<LoggedFile> {
+    // In a `LoggedFile`, `.0` is the id and `.1` is the size in bytes.
     let mut files = Vec::from_iter(files.filter(|file| file.1 > 0));
     // Sort by descending size, then by id, so that duplicates are adjacent.
     files.sort_unstable_by_key(|file| (Reverse(file.1), file.0));

@@ -1,15 +1,15 @@
-//! The files that an attempt's result lists: returned outputs, and files that were discarded with
-//! the sandbox.
+//! The files that an attempt's result lists. A file that a task wrote is either returned as an
+//! output, or dropped when the task's sandbox is deleted.
 
 use crate::path::{HERE, RelPath};
 use crate::task::{FileAttributes, FileRef, InputFile, InputKind, OutputLocation};
 
 /// A returned output, whose file is kept in a store.
 ///
-/// Frames and journals encode this type as a [`crate::legacy::outputs::OutputEntry`], which cannot
-/// represent every combination of fields. An archive must have the location `Master` and no
-/// `attributes`. A single file with `is_unchanged` must have the location `Master` and
-/// `attributes`.
+/// The encoded form, [`crate::legacy::outputs::OutputEntry`], cannot represent every combination of
+/// fields, so two rules apply. For an archive, `location` must be `Master` and `attributes` must be
+/// `None`. For a single file with `is_unchanged`, `location` must be `Master` and `attributes` must
+/// be set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReturnedFile {
     /// The path in the sandbox.
@@ -21,12 +21,14 @@ pub struct ReturnedFile {
     pub packing: Packing,
     /// Permissions and modification time. Workers of the first release report none.
     pub attributes: Option<FileAttributes>,
-    /// Whether this output is really an input that lies in an output directory and was not
-    /// modified. Also set for an archive of such inputs. The user already has the file, but later
-    /// tasks that read the directory need the master's copy.
+    /// Whether this is an input, or an archive of inputs, that the task did not modify. For
+    /// example, the input `data/a.txt` is listed as an output if the task returns the directory
+    /// `data`. The user already has the file, but later tasks that read `data` need the master's
+    /// copy.
     pub is_unchanged: bool,
-    /// Set if the file was written straight to the task template's `direct_dir` instead of a store.
-    /// The number identifies the file in that directory. These outputs always have attributes.
+    /// Set if the worker bypassed the store and wrote the file into a directory that it shares with
+    /// the user's client. The number identifies the file there. These outputs always have
+    /// attributes.
     pub direct_number: Option<std::num::NonZeroU64>,
 }
 
@@ -39,7 +41,7 @@ pub enum Packing {
     Archive,
 }
 
-/// A file that a task wrote, but that was discarded with its sandbox.
+/// A file that a task wrote, but that was dropped instead of returned.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DroppedFile {
     /// The path in the sandbox.
@@ -52,7 +54,7 @@ pub struct DroppedFile {
 /// The reason why a file is not returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DropReason {
-    /// The file matches no declared output.
+    /// The user did not name the file as an output.
     Unnamed,
     /// The file is a socket, a pipe, a device, or a symbolic link that is not followed.
     Special,

@@ -27,10 +27,10 @@ pub enum Explanation {
     },
     /// The first `count` events were dropped from the history.
     EarlierEvents { count: u64 },
-    /// The invited person `name` has submitted the task.
+    /// The task was submitted by `name`, who is not the project's owner.
     Submitter { name: String },
-    /// The task is number `row` (from 1) of the `tasks` tasks that were submitted together. `first`
-    /// is the first task of that submit.
+    /// The task's position among the tasks that were submitted together. For example, if tasks 101
+    /// to 150 were submitted together, task 103 has `row` 3, `tasks` 50 and `first` 101.
     Submit {
         row: u64,
         tasks: u64,
@@ -52,7 +52,8 @@ pub enum Explanation {
     },
     /// The task has produced or read an output that exists in two versions.
     MixedInput(MixedInput),
-    /// A file at the master. `references` counts the tasks, templates and results that refer to it.
+    /// A file at the master. `references` counts its uses in tasks, shared task settings and
+    /// results.
     FileAtMaster { references: u64, keeper: FileKeeper },
     /// A file at `foreman`, or at the sender if `foreman` is `None`. `cached` is `None` if the
     /// cache does not know the file.
@@ -79,8 +80,8 @@ pub enum CurrentState {
         attempt_no: AttemptNo,
         child: Option<Peer>,
     },
-    /// The task has run at `child`. Its result can be accepted only after the result of
-    /// `predecessor`.
+    /// The task was leased ahead and has run at `child`. It depends on `predecessor`, so the master
+    /// must accept the predecessor's result first.
     Unconfirmed {
         child: Option<Peer>,
         predecessor: TaskId,
@@ -95,7 +96,7 @@ pub enum CurrentState {
     Undelivered(TaskEnd),
     /// A user has collected the outcome.
     Delivered,
-    /// The master was restored from a copy that did not have the task.
+    /// The master was restored from a backup that did not have the task.
     LostInRestore,
     /// No task has had this number.
     NeverSubmitted,
@@ -117,7 +118,8 @@ pub enum TaskEvent<Child> {
     Leased(AttemptNo, Child),
     /// An attempt was leased to the site that holds the task's unfinished predecessors.
     LeasedAhead(AttemptNo, Child),
-    /// An attempt used a predecessor's result that the master did not accept.
+    /// An attempt was discarded, because it used a predecessor's result that the master did not
+    /// accept.
     Discarded(AttemptNo),
     /// A speculative copy of a slow attempt runs at this child.
     SpeculativeRun(AttemptNo, Child),
@@ -131,8 +133,8 @@ pub enum TaskEvent<Child> {
     Retried(AttemptNo),
     /// An attempt exceeded its limit for this resource, and the next attempt gets more.
     NeedsMore(AttemptNo, Resource),
-    /// An attempt hit an instruction that this CPU level lacks, so the next attempt uses a higher
-    /// level.
+    /// An attempt used an instruction that its worker's CPU lacks. The number is that CPU's x86-64
+    /// level, and the next attempt gets a higher level.
     NeedsProcessor(AttemptNo, u8),
     /// An attempt was interrupted, and the next attempt resumes from its checkpoint.
     Interrupted(AttemptNo),

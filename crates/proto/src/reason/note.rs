@@ -55,7 +55,7 @@ pub enum NoteKind {
     Recomputing { tasks: u64 },
     /// Tasks have read two different versions of an output.
     MixedInput(MixedInput),
-    /// A user has drained the host, worker or site `name`.
+    /// A user has drained the host, worker or site `name`, so it gets no new tasks.
     Drained { name: String },
     /// The usage of project-wide counted resources, such as licences.
     ProjectResources { used: Counted, total: Counted },
@@ -63,7 +63,7 @@ pub enum NoteKind {
     ProjectHasTooFew { needed: Counted, total: Counted },
     /// These `pools` at `site` are not starting workers.
     PoolsIdle { site: String, pools: Vec<IdlePool> },
-    /// The site of `foreman` does not serve the submitter of waiting tasks.
+    /// Tasks wait because the site of `foreman` does not accept tasks from their submitter.
     SubmitterExcluded { foreman: String },
     /// Results wait for space on the master's disk.
     MasterDiskFull,
@@ -375,7 +375,8 @@ impl NoteKind {
                     ..
                 },
             ) => budget == other_budget && self.problem() == other.problem(),
-            // A process can have several notes of these kinds, so all fields must match.
+            // One process can report several notes of these kinds, for example one per lost site.
+            // Only their fields tell these notes apart.
             (
                 NoteKind::MixedInput(_)
                 | NoteKind::AttemptsOverlapped { .. }

@@ -2,8 +2,8 @@
 //! releases understand each other.
 //!
 //! For example, a master sends the text "no answer from X" and the value `NoteKind::NoAnswer`. A
-//! current client can match on the value, while an older client just prints the text. Identifiers
-//! in this file call the typed value the sentence's "kind".
+//! current client can match on the value, while an older client just prints the text. `Kind` is the
+//! Rust type of such a value, and `Kinds` is a list of encoded values.
 
 use std::fmt::{self, Display};
 

@@ -74,15 +74,17 @@ pub enum WaitCause {
     },
     /// The sites that the task fits have refused it.
     NotServed { is_call: bool },
-    /// The workers that the task fits are quarantined. The earliest quarantine ends after `wait`.
+    /// The workers that the task fits are quarantined, which means that they get no tasks for a
+    /// while because of failures. The earliest quarantine ends after `wait`.
     Quarantined { wait: Span },
-    /// Every host that the task fits is drained.
+    /// A user has drained (closed to new tasks) every host that the task fits.
     Drained,
-    /// Every worker that the task fits has too little time left.
+    /// Every worker that the task fits will shut down before the task could finish.
     NoTime,
-    /// The task's submit has reached its limit of `most` running tasks.
+    /// Of the tasks that were submitted together, only `most` may run at once, and that many are
+    /// running.
     AtLimit { most: u32 },
-    /// The task's submit has a minimum interval between starts.
+    /// The user has asked for a minimum interval between task starts.
     Paced,
     /// At most this number of `tasks` are ahead in the queue.
     Behind { tasks: u64 },

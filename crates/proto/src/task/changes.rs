@@ -1,4 +1,5 @@
-//! The task options that can be changed after submission, for example with `muster update`.
+//! The task options that can be changed after submission, for example with `muster update`. The
+//! options are stored in a `Template`, which holds the settings that many tasks share.
 
 use serde::{Deserialize, Serialize};
 
@@ -45,7 +46,8 @@ tagged_fields!(TaskChanges {
 /// cancels the rest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct FailureLimit {
-    /// A random id for the submitting command, whose tasks may use many templates.
+    /// A random id of the `muster` invocation that submitted the tasks. Tasks with the same id
+    /// share one failure count, even if their templates differ.
     pub command: u64,
     /// The number of failures that do not stop the command.
     pub tolerated: u64,
@@ -86,10 +88,12 @@ impl TaskChanges {
         changed
     }
 
-    /// Returns `template` as updated by a repeated submit with these options.
+    /// Returns the new template when a user repeats a command, and `self` holds the command's
+    /// options.
     ///
-    /// Only the options that differ from the previous submit apply. For example, a plain `--resume`
-    /// does not undo `muster update --memory 8G`.
+    /// Only options that differ from the previous command apply. Suppose that a user submits with
+    /// `--memory 4G`, and then runs `muster update --memory 8G`. Repeating the command with
+    /// `--resume` keeps 8G, but repeating it with `--memory 16G` sets 16G.
     pub fn resubmit(&self, template: &Template) -> Template {
         let previous = template
             .submitted_options
@@ -99,7 +103,8 @@ impl TaskChanges {
         let differences = self.clone().without_unchanged(&previous);
         let mut changed = differences.applied_to(template);
         if differences != TaskChanges::default() {
-            // The next resubmit is compared with the previous options, overridden by `self`.
+            // Remember this command's options for the next comparison. Options that it does not set
+            // keep their values from the previous command.
             changed.submitted_options = Some(Box::new(TaskChanges::of(
                 &self.applied_to(&previous.applied_to(template)),
             )));

@@ -10,7 +10,8 @@ use crate::outcome::{ReturnedFile, RunResult};
 use crate::peer::is_name;
 use crate::{HERE, RelPath, os_text};
 
-/// A path in site storage, written as `SITE:NAME/PATH`.
+/// A place is a file or directory in site storage, written as `SITE:NAME/PATH`. For example,
+/// `hpc:scratch/run1/a.dat` is the file `run1/a.dat` in the storage `scratch` of the site `hpc`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct DataPlace {
     pub site: String,
@@ -22,7 +23,7 @@ impl DataPlace {
     /// A final path component that means all files in the directory.
     pub const ALL_BELOW: &str = "*";
 
-    /// Parses the location of an input. A directory may end in `/` or `/*`.
+    /// Parses the place of an input. A directory may end in `/` or `/*`.
     pub fn parse_input(text: &str) -> Option<DataPlace> {
         DataPlace::parse(
             text.strip_suffix("/*")
@@ -50,7 +51,7 @@ impl DataPlace {
                 .all(|part| !matches!(part, b"" | b"." | b".."))
     }
 
-    /// Returns the path that denotes an archive of all files in this directory.
+    /// Appends `/*` to a directory. The resulting place stands for an archive of all its files.
     pub fn all_below(&self) -> Option<DataPlace> {
         let path = RelPath::new(&format!("{}/{}", self.path.as_str(), Self::ALL_BELOW)).ok()?;
         Some(DataPlace {
@@ -59,7 +60,7 @@ impl DataPlace {
         })
     }
 
-    /// Returns the name of the offered directory or bucket.
+    /// Returns the `NAME` part, which names the site's directory or bucket.
     pub fn storage(&self) -> &str {
         self.path.parts().next().unwrap_or_default()
     }
@@ -71,7 +72,7 @@ impl fmt::Display for DataPlace {
     }
 }
 
-/// The path in site storage to which an output is written before its task is done.
+/// An output, and the place to which it must be written before its task is done.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct SiteDestination {
     /// The file or directory in the sandbox. The task also declares it as an output that stays at
@@ -81,8 +82,8 @@ pub struct SiteDestination {
 }
 
 impl SiteDestination {
-    /// Returns the result's files that belong to this destination, each with its path in site
-    /// storage. The path is `None` if it would be too long or invalid.
+    /// Returns the result's files that belong to this destination, each with its place. The place
+    /// is `None` if its path would be too long or invalid.
     pub fn files_of<'a>(
         &'a self,
         result: &'a RunResult,
@@ -129,7 +130,7 @@ impl SiteDestination {
 }
 
 impl RunResult {
-    /// Returns the outputs that were written to site storage, each with its storage path.
+    /// Returns the outputs that were written to site storage, each with its place.
     pub fn stored(&self) -> impl Iterator<Item = (&ReturnedFile, DataPlace)> {
         let files = self
             .stored_at

@@ -1,9 +1,9 @@
 //! Files that a `muster` command exchanges directly with workers on the same host, bypassing the
 //! file stores.
 //!
-//! The files pass through a shared directory, the `direct_dir` of the task's template. The command
-//! copies an input into that directory, and the worker moves the copy into the sandbox. Outputs
-//! take the reverse path. Masters and foremen never fetch, hash or store these files.
+//! The files pass through a shared directory, which the task's `direct_dir` setting names. The
+//! command copies an input into that directory, and the worker moves the copy into the sandbox.
+//! Outputs take the reverse path. Masters and foremen never fetch, hash or store these files.
 
 use std::path::{Path, PathBuf};
 

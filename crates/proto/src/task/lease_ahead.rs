@@ -14,7 +14,7 @@ use crate::outcome::RunResult;
 use crate::rng::mix;
 use crate::{AttemptNo, TaskId};
 
-/// A task's latest lease that was issued before its predecessors had outcomes.
+/// The state of a task that was leased ahead.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseAhead {
     /// The last attempt that was leased ahead. All earlier attempts were leased ahead too.

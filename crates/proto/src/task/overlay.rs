@@ -1,4 +1,5 @@
-//! Overlays, which merge a predecessor's outputs into a task's input directory.
+//! Overlays, which merge the outputs of a predecessor (a task that this task depends on) into this
+//! task's input directory.
 //!
 //! A file has three names on the way. It is `OUTPUT/a.dat` in the predecessor's sandbox, arrives in
 //! the task's sandbox as `STAGING/a.dat`, and is then moved to `TARGET/a.dat`.
@@ -21,8 +22,9 @@ pub struct Overlay {
     pub staging: RelPath,
     /// The directory to which the worker then moves the files, or `.`.
     pub target: RelPath,
-    /// The predecessor's position in its chain of tasks. A file from a later step replaces one from
-    /// an earlier step. Two different files with the same name and step are a conflict.
+    /// Decides which file wins if several overlays bring the same name. It is the predecessor's
+    /// position in its chain: if B runs after A, B has the higher step, and B's file replaces A's.
+    /// Different files with the same name and step are a conflict.
     pub step: u32,
 }
 
@@ -45,9 +47,10 @@ impl Overlay {
         }
     }
 
-    /// Converts the outputs of the predecessor `producer` to inputs. Small outputs come packed in
-    /// archives, and each archive becomes one `MadeInput`. The last `MadeInput` lists all files
-    /// that were returned individually.
+    /// Converts the outputs of the predecessor `producer` to inputs of the dependent task.
+    ///
+    /// Small outputs come in archives, and a `MadeInput` holds at most one archive. The result
+    /// therefore has one entry per archive, and a last entry with all the other files.
     pub(super) fn to_inputs(
         &self,
         producer: TaskId,

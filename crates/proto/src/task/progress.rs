@@ -1,7 +1,7 @@
 //! The data that is added to a task after submission: its predecessors' outputs and its checkpoint.
 //!
-//! A predecessor whose output the task reads is a producer, and that output is a made input. A
-//! producer returns its small outputs together in archives, called packs.
+//! If task B reads an output of task A, then A is the producer, and the output is a `MadeInput` of
+//! B. A producer may return its small outputs together in archives.
 //!
 //! A periodic stop interrupts a task after its checkpoint interval, so that it saves its state.
 
@@ -25,7 +25,7 @@ pub struct TaskProgress {
     pub last_failure: Option<AttemptNo>,
     /// Set if this is an internal task that recomputes lost outputs. Names the original task.
     pub recomputes: Option<TaskId>,
-    /// The latest lease issued before the predecessors had outcomes.
+    /// Set if the task was sent to a site before its predecessors had finished.
     pub lease_ahead: Option<LeaseAhead>,
     /// Whether other tasks at the site wait for this task, which makes its report urgent. Set by
     /// the foreman.
@@ -36,8 +36,8 @@ pub struct TaskProgress {
     /// Whether the master or foreman wants to be told when the task starts. It uses the report to
     /// measure the network link. Not journaled.
     pub reports_start: bool,
-    /// Whether the task uses a project-wide resource. Only the master tracks those, so a site must
-    /// not restart the task. Not journaled.
+    /// Whether the task uses a resource that is counted across the project, such as a licence. Only
+    /// the master keeps that count, so a site must not restart the task. Not journaled.
     pub is_counted: bool,
 }
 
@@ -69,7 +69,8 @@ pub struct MadeInput {
     pub files: Vec<InputFile>,
     /// The producer's archive of small outputs, if it may contain further files of this input.
     pub pack: Option<InputFile>,
-    /// Set if `name` is only the staging directory of an overlay.
+    /// Set if the files are merged into another input directory. `name` is then only a temporary
+    /// directory that receives them first.
     pub overlay: Option<Box<Overlay>>,
 }
 
@@ -113,7 +114,7 @@ tagged_fields!(Checkpoint {
 });
 
 impl TaskProgress {
-    /// Returns the files of the produced inputs and of the checkpoint.
+    /// Returns the files of `made_inputs` and of the checkpoint.
     pub fn files(&self) -> impl Iterator<Item = &InputFile> {
         let made_inputs = self.made_inputs.iter().flat_map(MadeInput::all_files);
         made_inputs.chain(self.checkpoint.iter().flat_map(Checkpoint::all_files))
@@ -132,9 +133,11 @@ impl TaskProgress {
 }
 
 impl MadeInput {
-    /// Finds the input that `dependency` asks for in `producer`'s `outputs`. Returns one
-    /// `MadeInput` for each archive that may contain part of the input. The last one also has the
-    /// separate files.
+    /// Finds the file or directory that `dependency` asks for in `producer`'s `outputs`.
+    ///
+    /// The contents of archives are not known here, so any archive may hold a part of the input. A
+    /// `MadeInput` holds only one archive, so two archives give two entries. The last entry also
+    /// has the files that were returned separately.
     ///
     /// # Errors
     /// Fails if the producing task did not return the output.

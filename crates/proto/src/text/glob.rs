@@ -68,8 +68,8 @@ fn find_set_end(pattern: &[char], open: usize) -> Option<usize> {
     (first..pattern.len()).find(|&i| pattern[i] == ']')
 }
 
-/// Decodes an ASCII character that [`crate::os_text`] has escaped. Returns other characters
-/// unchanged.
+/// [`crate::os_text`] escapes a byte `b` in a file name as U+EF00 + `b`, for example `[` as U+EF5B.
+/// This reverses that for ASCII, and returns other characters unchanged.
 fn unescaped(character: char) -> char {
     let code = u32::from(character).wrapping_sub(0xef00);
     let ascii = u8::try_from(code).ok().filter(u8::is_ascii);
@@ -116,6 +116,7 @@ mod tests {
             ("a[b", &["a[b"], &["ab"]),
             ("*a*b*c", &["abc", "xaxbxc", "aabbcc"], &["acb", "abcx"]),
             ("*", &["", "x"], &[".x"]),
+            // U+EF2A is an escaped `*`, which is not a wildcard. U+EF5B is an escaped `[`.
             ("a\u{ef2a}[[]", &["a\u{ef2a}\u{ef5b}"], &["ab\u{ef5b}"]),
         ] {
             for name in matching {

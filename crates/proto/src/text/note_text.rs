@@ -255,7 +255,8 @@ fn write_budget(f: &mut Formatter<'_>, budget: &Budget, used: Span) -> fmt::Resu
     } else {
         "spent, so no more of these tasks start there"
     };
-    // Convert seconds to hours, rounded to four decimals (0.0001 h is 0.36 s).
+    // Show hours with four decimals. 0.0001 h is 0.36 s, so count whole steps of 0.36 s, and divide
+    // the count by 10 000.
     let [used, limit] =
         [used, budget.core_time].map(|time| (time.as_secs_f64() / 0.36).round() / 1e4);
     write!(

@@ -20,8 +20,8 @@ use crate::time::Span;
 pub enum Activity {
     /// A worker's report on itself.
     Worker(WorkerActivity),
-    /// A foreman's report on its own site and the sites below. Includes loads only for the masters
-    /// that the receiver serves.
+    /// A foreman's report on its own site and the sites below. It counts only the tasks of masters
+    /// that the receiving parent serves.
     Sites(Vec<SiteActivity>),
 }
 
@@ -40,8 +40,8 @@ pub struct WorkerActivity {
     pub release: String,
     /// The disks that have stopped responding.
     pub stalled_disks: Vec<crate::space::StalledDisk>,
-    /// The submitter and resources to charge for each running attempt and unacknowledged result.
-    /// The worker repeats them because a restarted foreman has lost its own copy.
+    /// Whom to charge for each attempt, and for which resources. An attempt is listed until its
+    /// result is acknowledged, because a foreman forgets these costs when it restarts.
     pub costs: Vec<(TaskKey, crate::usage::RunCost)>,
     /// The cores of the worker's batch job that the worker does not offer, for example because of
     /// `--cores`.

@@ -30,8 +30,9 @@ pub struct Startable {
     /// The free resources of the workers that have most to spare. Excludes workers that are
     /// reserved for a waiting task.
     pub shapes: Vec<FreeShape>,
-    /// The task templates that cannot use these workers despite enough free resources. For example,
-    /// a worker may lack a feature or have too little time left.
+    /// The tasks that cannot use these workers despite enough free resources, for example because
+    /// the workers lack a feature or have too little time left. Tasks are identified by their
+    /// template, the settings that they share.
     pub unfit: Vec<TemplateId>,
 }
 

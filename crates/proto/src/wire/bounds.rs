@@ -216,7 +216,8 @@ impl Bounded for Offer {
             && self.reserve.as_deref().is_none_or(Bounded::within)
             && self.sites.iter().all(|site| is_name(site))
             && self.protection.len() <= Protection::COUNT
-            // Truncating the list of workers with features to its limit must drop nothing.
+            // `within_offer` keeps only as many workers as the size limit allows, so it must keep
+            // them all.
             && crate::features::within_offer(&self.featured).count() == self.featured.len()
             && crate::counted::are_within(&self.counted)
             && self.shapes.is_sorted_by(|(a, _), (b, _)| a < b)
@@ -251,8 +252,11 @@ impl Bounded for Submit {
                 && group.keys.len() == if has_keys { group.tasks.len() } else { 0 }
         };
         let mut tasks = self.templates().flat_map(|(_, tasks)| tasks);
-        // `rows` and `amends` are optional, but must cover every task if present. `groups` excludes
-        // `tasks` and `begins`. Only the master may set a task's `progress`.
+        // `rows` (the tasks' positions in the user's parameter table) and `amends` (the existing
+        // tasks that they change) are optional, but must cover every task if present.
+        //
+        // A frame lists its tasks either in `tasks` or in `groups`, and only the first form may
+        // carry the client's note in `begins`. Only the master may set a task's `progress`.
         (self.rows.is_empty() || rows == self.tasks.len() as u64)
             && self.rows.iter().all(is_valid_run)
             && (self.amends.is_empty() || self.amends.len() == self.tasks.len())
@@ -270,7 +274,8 @@ impl Bounded for Submit {
 }
 
 impl Submit {
-    /// Whether each template fits in one journal record together with its tasks.
+    /// Whether each template (the settings that tasks share) fits in one journal record together
+    /// with its tasks.
     fn fits_a_record(&self) -> bool {
         self.templates().all(|(template, tasks)| {
             let bodies_bytes: usize = tasks.iter().map(TaskBody::weight).sum();

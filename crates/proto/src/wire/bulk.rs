@@ -1,8 +1,9 @@
 //! The file transfer protocol, which runs on a separate "bulk" connection. Each stream carries one
 //! request and its reply.
 //!
-//! Large files are transferred in chunk groups. A group's proof is the part of the file's BLAKE3
-//! tree that verifies the group against the file's digest.
+//! Large files are transferred in 16 KiB pieces, called chunk groups. A group's proof is the part
+//! of the file's BLAKE3 tree that verifies the group against the file's digest. Small files may be
+//! pushed, which means sent before they are requested.
 //!
 //! A stream opens with `length u32` and a [`BulkRequest`] in postcard. The answer depends on the
 //! request:
@@ -54,6 +55,7 @@ const _: () = assert!(
     "every chunk group index must fit in a u32"
 );
 const _: () = assert!(
+    // A range of groups encodes to at most 10 bytes, and a digest to 32.
     10 * PARTS_PER_REQUEST_MAX <= 32 * DIGESTS_PER_REQUEST_MAX,
     "a Parts request must fit in REQUEST_BYTES_MAX"
 );

@@ -1,9 +1,12 @@
 //! Encodes and decodes frames, converting them for older peers where necessary.
 //!
 //! The wire version is negotiated once per link. The schema number in each header identifies that
-//! payload's format. Tagged fields are named optional fields at the end of a payload (see
-//! `crate::tagged`). The constant `TAGGED` is both their schema number and the first wire version
-//! that has them.
+//! payload's format.
+//!
+//! Since version 9, a payload can end with tagged fields, which are named and optional (see
+//! `crate::tagged`). Such payloads have schema 9, so `TAGGED` serves as both a version and a
+//! schema. Some kinds of frame always have tagged fields. The others get them in a `Trailer`, which
+//! is appended only when needed.
 
 use crate::limits::{FRAME_BYTES_MAX, TASK_FRAME_BYTES_MAX};
 use crate::reason::Kinds;
@@ -147,7 +150,7 @@ impl Frame {
         if self.kind().has_tagged_fields() {
             return (self.kind(), TAGGED);
         }
-        // A frame that was downgraded to another kind never gets a trailer.
+        // The trailer belongs to the original kind, so omit it if the downgrade changed the kind.
         if outgoing.kind() != self.kind() {
             return (outgoing.kind(), legacy::frames::plain_schema(outgoing));
         }
@@ -224,7 +227,7 @@ fn decode_tagged(kind: FrameKind, payload: &[u8]) -> Result<Frame, DecodeError> 
 /// Tagged fields that are appended to a payload which was first released without any.
 #[derive(Debug, Default)]
 struct Trailer {
-    /// The typed values for an explanation's lines, or for the notes in a worker list.
+    /// The machine-readable form of the text lines in an explanation or a worker list.
     kinds: Kinds,
     /// Holds `FindData::person`.
     person: Option<String>,

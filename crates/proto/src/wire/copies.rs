@@ -1,9 +1,8 @@
 //! The protocol for standbys, backups and fencing, which all deal with copies of a master's state.
 //!
-//! A standby is a second master that replicates the primary's journal and files, and can take over.
-//! One replication stream is called a mirror. Fencing stops an old primary once a successor has
-//! taken over. A deputy is a user account that runs a standby and was given the project owner's
-//! rights.
+//! The primary is a project's active master. A standby is a second master that can take over,
+//! because the primary streams its journal and files to it. That stream is called a mirror. After a
+//! takeover, the old primary must be stopped, which is called fencing.
 //!
 //! A message is `length u32` and a value in postcard. The dialer opens a stream with a
 //! [`CopyRequest`] and gets a [`Reply`]. What follows depends on the request:
@@ -75,15 +74,15 @@ pub enum CopyRequest {
     PrepareStop,
     /// A foreman reports that it will not connect, because its site's rules exclude the project.
     ExcludedBySite,
-    /// The owner makes an allowed standby's account a deputy. [`CopyRequest::DenyStandby`] revokes
-    /// this.
+    /// The owner makes the standby with this key a deputy, which gives its user account the owner's
+    /// rights. [`CopyRequest::DenyStandby`] revokes this.
     AddDeputy(Digest),
 }
 
-/// How much of a replication stream a standby has on disk.
+/// How much of a mirror a standby has on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MirrorPosition {
-    /// The replication stream that the standby has followed.
+    /// The mirror that the standby has followed.
     pub mirror: MirrorId,
     /// The last record that is durable at the standby.
     pub durable: Lsn,
@@ -96,7 +95,7 @@ pub enum Reply {
     Refused(CopyRefusal),
     /// The backup follows, or the standby has taken over.
     Accepted,
-    /// The replication stream follows.
+    /// The mirror follows.
     Mirror(MirrorStart),
     /// The keys of the hosts that may be the standby.
     StandbyHosts(Vec<Digest>),
@@ -109,12 +108,12 @@ pub enum Reply {
 pub struct MirrorStart {
     /// The master whose state is mirrored.
     pub master: MasterId,
-    /// The epoch of the primary.
+    /// The primary's epoch, a counter that grows with each restart or takeover.
     pub epoch: Epoch,
     /// The epoch of the last restore or takeover, when the master started from a copy of its state.
     /// Records from before that epoch may be missing, even if they were acknowledged.
     pub copy_epoch: Epoch,
-    /// The replication stream. If it is new to the standby, a snapshot comes first.
+    /// The id of this mirror. If the standby has not followed it before, a snapshot comes first.
     pub mirror: MirrorId,
 }
 
@@ -184,8 +183,7 @@ pub struct Progress {
     pub items: u64,
 }
 
-/// One item in a replication stream or backup. It is followed by `length u32` and that many bytes
-/// of payload.
+/// One item in a mirror or backup. It is followed by `length u32` and that many bytes of payload.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CopyItem {
     /// The first item of a backup.

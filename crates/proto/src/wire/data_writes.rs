@@ -16,7 +16,7 @@ pub struct WriteData {
     pub ask: u64,
     /// The requesting master. A master fills this in for its users' requests.
     pub master: MasterId,
-    /// The task's submitter, if that person was invited. Set by the master.
+    /// The task's submitter, or `None` for the project's owner. Set by the master.
     pub person: Option<String>,
     /// The site and the path to write to.
     pub place: DataPlace,
@@ -26,8 +26,8 @@ pub struct WriteData {
     pub check: Option<StorageCheck>,
 }
 
-/// A storage check that a user requests. The site reads a file's contents only if the `FileVersion`
-/// that was stored with the file is missing.
+/// A storage check that a user requests. To identify a file, the site uses the `FileVersion` that
+/// it stored with the file. It reads the contents only if that record is missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StorageCheck {
     /// Whether the storage answers, and accepts the site's credentials.
@@ -63,17 +63,18 @@ pub struct FileVersion {
     pub task: TaskId,
     /// The last task that had been submitted when the file was written.
     pub last_task: TaskId,
-    /// Orders the results that the master has accepted: the epoch, and a sequence number within the
-    /// epoch.
+    /// Greater for results that the master accepted later. The epoch grows with each restart of the
+    /// master, and the second number grows between restarts.
     pub order: (Epoch, u64),
 }
 
 impl FileVersion {
     /// Returns whether this version should overwrite an `earlier` version from the same person.
     ///
-    /// A task may overwrite a file that already existed when the task was submitted, just as
-    /// rerunning a shell command would. Two tasks that were unfinished at the same time must not
-    /// overwrite each other's files, because one result would be lost silently.
+    /// Suppose that task 5 wrote the file when tasks 1 to 10 had been submitted. Task 11 may
+    /// overwrite it, just as rerunning a shell command would, because task 11 was submitted
+    /// afterwards. Task 7 may not: tasks 5 and 7 were unfinished at the same time, and one result
+    /// would be lost silently.
     ///
     /// # Errors
     /// Fails if the existing version must be kept and has different contents.

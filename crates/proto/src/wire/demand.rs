@@ -28,8 +28,8 @@ pub struct Demand {
     pub tasks: Vec<WaitingTasks>,
     /// The hosts on which users have forbidden new tasks (`muster drain`).
     pub drained: Vec<String>,
-    /// Examples of the workers that pools have recently started: each job's name, and the resources
-    /// and limits that its worker offered.
+    /// Tells pools what their recent batch jobs have provided. Each entry is a job's name, and the
+    /// resources and limits of the worker in that job.
     pub samples: Vec<(String, WorkerLimits)>,
 }
 
@@ -56,7 +56,7 @@ pub struct WaitingTasks {
     pub gpu_share_milli: u32,
     /// Whether `span` is an estimated run time instead of a time limit.
     pub is_estimate: bool,
-    /// The person who submitted the tasks, if that person was invited.
+    /// The person who submitted the tasks, or `None` for the project's owner.
     pub submitter: Option<String>,
     /// The directory in which the tasks run, identified by [`crate::fit::place_id`].
     pub place: u64,

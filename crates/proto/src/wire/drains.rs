@@ -1,4 +1,4 @@
-//! Drains: periods during which tasks are kept off a host or site.
+//! Drain windows: periods during which tasks are kept off a host or site.
 
 use serde::{Deserialize, Serialize};
 
@@ -24,7 +24,7 @@ pub enum DrainChange {
     All,
     /// Adds the windows, replacing existing windows with the same names.
     Add,
-    /// Removes the drains with these names, or all drains if the list is empty.
+    /// Removes the windows with these names, or all windows if the list is empty.
     Remove,
 }
 

@@ -1,8 +1,11 @@
 //! The list of all frames, and the core payloads.
 //!
 //! A child (worker or foreman) receives tasks from its parent (foreman or master). A shape is one
-//! worker's cores, memory, disk and GPUs. A pool starts workers as batch jobs or over ssh. A
-//! reserve is a set of waiting tasks that a site may start while its master is unreachable.
+//! worker's cores, memory, disk and GPUs. A pool starts workers as batch jobs or over ssh.
+//!
+//! A template holds the settings that many tasks share. A master's epoch is a counter that grows
+//! with each restart or takeover. A reserve is a set of waiting tasks that a site may start while
+//! its master is unreachable.
 
 use std::sync::Arc;
 
@@ -293,13 +296,15 @@ pub struct Offer {
     /// The Muster capabilities that the child supports. A foreman lists a capability only if the
     /// foreman itself and at least one of its children support it.
     pub capabilities: Capabilities,
-    /// The distinct kinds of worker that have features, which are labels that a task can require.
+    /// The workers that have features, which are labels that a task can require. Identical workers
+    /// are listed once.
     pub featured: Vec<crate::features::FeaturedWorker>,
     /// The sites of the foremen below the sender, at any depth.
     pub sites: Vec<String>,
-    /// How the workers protect keys.
+    /// How many workers use each mechanism for hiding private keys from tasks.
     pub protection: ProtectionCounts,
-    /// The workers among `shapes` that have counted resources, and how many there are of each kind.
+    /// The workers in `shapes` that have counted resources, such as licences. Each entry is a
+    /// description and the number of workers that match it.
     pub counted: Vec<(crate::counted::CountedWorker, u32)>,
     /// Whether a foreman's disk is full. Masters then let the foreman delete files that it retains
     /// only as a cache.
@@ -333,14 +338,15 @@ tagged_fields!(Offer {
 pub struct Assign {
     /// The master that owns the tasks.
     pub master: MasterId,
-    /// The master's epoch. A frame with a lower epoch than previously seen is fenced off.
+    /// The master's epoch. A child rejects the frame if it has already seen a higher epoch, because
+    /// the sender has then been replaced.
     pub epoch: Epoch,
     /// The templates for `tasks` that have not been sent on this link before.
     pub templates: Vec<(TemplateId, Arc<Template>)>,
     /// The newly leased tasks.
     pub tasks: Vec<Assigned>,
-    /// The subset of `tasks` that needs a kind of worker that is scarce across all sites. A site
-    /// cannot tell this itself, because all of its own workers may be of that kind.
+    /// The entries of `tasks` that only few of the project's workers can run. A site cannot tell
+    /// this itself: for example, all its workers may have GPUs while no other site has any.
     pub scarce: Vec<TaskId>,
     /// The resources that each person's tasks occupy at other sites, so that the foreman can base
     /// fair sharing on project-wide usage. The owner has an empty name. Replaces the previous list.
@@ -358,8 +364,8 @@ tagged_fields!(Assign {
 pub struct Assigned {
     /// The task's number at its master.
     pub task: TaskId,
-    /// The attempt number. Its epoch is the frame's, unless the attempt was adopted from an earlier
-    /// epoch.
+    /// The attempt number, which includes an epoch. That is the frame's epoch, unless the attempt
+    /// began before the master restarted.
     #[serde(rename = "round")]
     pub attempt_no: AttemptNo,
     /// The task's template, sent in this frame or earlier on the link.
@@ -434,7 +440,7 @@ pub struct Inventory {
     pub settled: bool,
     /// Files that a foreman retains. Their master frees any file that it does not know.
     pub retained: Vec<(MasterId, Digest)>,
-    /// The unused entries of a foreman's reserves.
+    /// The attempts in a foreman's reserves that the site has not used.
     pub reserved: Vec<AttemptId>,
     /// Attempts that the site lost while its master was unreachable, each with the cause. These
     /// losses are reported before the site's results.
@@ -531,8 +537,8 @@ pub struct Submit {
     pub template: Arc<Template>,
     /// The new tasks, all of which use `template`.
     pub tasks: Vec<TaskBody>,
-    /// Set to start the submit `template.submit` afresh. The master then forgets which tasks
-    /// belonged to that submit.
+    /// The master groups tasks under the key `template.submit`. If this field is set, it forgets
+    /// the tasks that it has listed under that key, and begins a new list.
     ///
     /// The bytes are opaque client data that the master stores with the submit, up to
     /// `limits::SUBMIT_NOTE_BYTES_MAX`.

@@ -44,8 +44,8 @@ pub enum Question {
         /// The last worker of the previous page.
         after: Option<WorkerKey>,
     },
-    /// A page of the tasks in a range that may be in this phase. A leased task matches queued,
-    /// staging and running, because only its worker knows which applies.
+    /// A page of the tasks in a range that may be in this phase. The master does not know whether a
+    /// leased task is queued, staging or running, so such a task matches all three phases.
     Tasks(TaskRange, Phase),
     /// A page of the tasks in a range that wait in the same queue as the given task.
     TasksQueuedWith(TaskRange, TaskId),
@@ -72,7 +72,7 @@ pub enum Answer {
     /// One JSON-encoded [`TaskRecord`](crate::logs::task_record::TaskRecord) for each task, in
     /// order.
     Tasks(Vec<String>),
-    /// The size of each group, and the record of its first task.
+    /// For each group of failures: the number of tasks, and the JSON record of the first task.
     Failures(Vec<(u64, String)>),
     /// Samples, the oldest first.
     History(Vec<LoadSample>),
@@ -89,8 +89,8 @@ pub struct Overview {
     pub at_ms: u64,
     /// The master's status, without replies from foremen or links to workers.
     pub status: StatusReply,
-    /// The oldest submits that have unfinished tasks, plus the most recent submits, ordered by task
-    /// id.
+    /// The progress of submits (groups of tasks that were submitted together), ordered by task id.
+    /// Lists the oldest unfinished submits and the most recent submits.
     pub submits: Vec<SubmitProgress>,
     /// A sample of the master's queues of waiting tasks: the first few in scheduling order, then a
     /// few further queues that are blocked.
@@ -151,8 +151,8 @@ impl HasSentence for WaitingQueue {
     }
 }
 
-/// A cursor at the end of a line in the event log. It stays valid when the older half of the log is
-/// dropped.
+/// A cursor at the end of a line in the event log. Offsets shift when the older half of the log is
+/// dropped, so the cursor also identifies the line by its length and hash.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogPosition {
     /// The offset just after the line; 0 for the beginning of the log.

@@ -12,8 +12,8 @@ use crate::tagged_fields;
 
 /// The state of the pools that the sender knows. Replaces the sender's previous report.
 ///
-/// There are two kinds of sender. The process that submits batch jobs reports job times, but no
-/// worker counts. A foreman reports all pools at its site.
+/// Two processes send this frame. The process that submits a pool's batch jobs sends their times,
+/// but no worker counts. A foreman sends its parents a report on all pools at its site.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Pools {
     /// One summary for each pool; at most [`POOLS_MAX`].

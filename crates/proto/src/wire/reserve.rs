@@ -1,7 +1,8 @@
 //! Frames for reserves. A reserve is a set of waiting tasks that a site may start while its master
 //! is unreachable, so that the site keeps working (guarantee F8).
 //!
-//! A pool starts workers as batch jobs or over ssh.
+//! A pool starts workers as batch jobs or over ssh. A template holds the settings that many tasks
+//! share.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -50,13 +51,14 @@ pub struct PoolLimit {
 /// Changes a site's reserve. A master sends this frame only to a foreman that has asked for a
 /// reserve.
 ///
-/// The frame also acknowledges the lost attempts that the site has reported, so a master may send
-/// it without any changes.
+/// The site also takes this frame as confirmation that the master has received its reports of lost
+/// attempts. A master may therefore send a frame that changes nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reserve {
     /// The master that owns the tasks.
     pub master: MasterId,
-    /// The master's epoch. A frame from an older epoch is fenced off.
+    /// The master's epoch, a counter that grows with each restart. The site rejects the frame if it
+    /// has seen a higher epoch.
     pub epoch: Epoch,
     /// If false, the site drops the whole reserve and does not restart lost tasks on its own.
     pub is_enabled: bool,
@@ -64,7 +66,8 @@ pub struct Reserve {
     pub withdrawn: Vec<TaskId>,
     /// Tasks to add to the reserve.
     pub added: ReserveBatch,
-    /// The number of failures so far for each `--max-fails` limit. `None` if unchanged.
+    /// For each command that was run with `--max-fails`: its limit, which includes the command's
+    /// id, and how many of its tasks have failed. `None` if unchanged.
     pub failures: Option<Vec<(FailureLimit, u64)>>,
 }
 
@@ -112,7 +115,7 @@ pub enum ReserveState {
     SwitchedOff,
     /// The master has no durable state, or ends with the command that started it.
     NotDurable,
-    /// The project has drained the site.
+    /// A user has closed the site to the project's tasks with `muster drain`.
     Drained,
     /// The site has neither workers nor a running pool.
     NoWorkers,

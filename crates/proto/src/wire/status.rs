@@ -26,13 +26,13 @@ pub struct Status {}
 /// The status of a master or foreman.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StatusReply {
-    /// A master's epoch; 0 at a foreman.
+    /// A master's epoch, a counter that grows with each restart; 0 at a foreman.
     pub epoch: u32,
     /// Resident memory of the process, filled in by its driver.
     pub rss_bytes: u64,
     /// The number of tasks in each state.
     pub tasks: Box<TaskCounts>,
-    /// The attempts lost in this epoch, as pairs of a cause's name and a count.
+    /// The attempts lost since the process started, as pairs of a cause's name and a count.
     pub losses: Vec<(String, u64)>,
     /// The open links.
     pub links: Vec<LinkStatus>,
@@ -55,8 +55,9 @@ pub struct StatusReply {
     pub certificates_left: Option<Span>,
     /// The number of workers, at any depth, that use each mechanism to protect keys from tasks.
     pub protection: ThinVec<(Protection, u32)>,
-    /// The [obstacles](StatusReply::obstacles) as plain text, for older clients that cannot decode
-    /// typed notes. The codec fills this in for wire version 9.
+    /// The texts of the notes about problems that may block tasks for ever, whether or not they
+    /// concern pools. The codec fills this in for wire version 9 clients, which cannot pick these
+    /// notes out of `notes`.
     pub pool_notes: ThinVec<String>,
     /// The standby, if this master has had one since it started. Filled in by the driver.
     pub standby: Option<Box<StandbyStatus>>,
@@ -118,6 +119,7 @@ impl StatusReply {
         };
         PhaseCounts {
             failed: self.failed,
+            // The reply does not say whether the other finished tasks succeeded or were cancelled.
             forgotten: tasks.accounted.saturating_sub(self.failed),
             ..load.to_phases(tasks.waiting.saturating_add(tasks.leased), 0)
         }
@@ -189,6 +191,7 @@ impl StatusReply {
         bytes += 2 * self.notes.iter().map(Sentence::weight).sum::<usize>();
         let sites = self.activity.iter().flat_map(|summary| &summary.sites);
         bytes += sites
+            // A pool name takes at most 64 bytes, plus 2 for its length.
             .map(|site| 256 + 66 * site.paused_pools.len())
             .sum::<usize>();
         let mut add_and_check_size = |site: &SiteStatus| {
@@ -235,7 +238,7 @@ pub struct TaskCounts {
     pub delivered: u64,
     /// Outcomes that the user has not collected yet.
     pub undelivered: u64,
-    /// Attempts begun in this epoch.
+    /// Attempts begun since the process started.
     pub attempts: u64,
 }
 

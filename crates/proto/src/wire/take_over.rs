@@ -1,9 +1,12 @@
 //! Frames that decide which master wins when several masters run from copies of the same state.
 //!
-//! Normally the higher epoch wins. But a master that is restored from an old backup may have a
-//! lower epoch than the master that it should replace. If it was told to take over, it therefore
-//! reports how long ago it started. Workers and foremen compare that age with how long they have
-//! known the other master, so no synchronised clocks are needed.
+//! Each master has an epoch, a counter that grows with each restart, and normally the higher epoch
+//! wins. But a master that is restored from an old backup may have a lower epoch than the master
+//! that it should replace.
+//!
+//! A master that was told to take over therefore reports how long ago it started. Suppose that it
+//! says 10 seconds, and a foreman has known the other master for an hour. The takeover is then the
+//! later event, so the restored master wins. Comparing durations needs no synchronised clocks.
 
 use std::cmp::Ordering;
 
@@ -30,8 +33,8 @@ impl CopyStarted {
     /// master's epoch as the receiver knows it, and `known_for` is how long ago the receiver first
     /// saw that epoch.
     ///
-    /// If the takeover is more recent, the sender is the newer master. Its epoch must then be at
-    /// least `known_epoch + TAKE_OVER_EPOCHS`, and the reply tells it to raise a lower epoch.
+    /// If the sender took over more recently than that, it wins, and needs an epoch of at least
+    /// `known_epoch + TAKE_OVER_EPOCHS`. A reply is needed only if the sender's epoch is lower.
     pub fn reply(&self, known_epoch: Epoch, known_for: Span) -> Option<RaiseEpoch> {
         let is_newer_takeover = self.take_over_age.is_some_and(|age| age < known_for);
         let epoch = Epoch(known_epoch.0.saturating_add(TAKE_OVER_EPOCHS));

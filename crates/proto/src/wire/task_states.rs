@@ -113,8 +113,8 @@ pub enum ChangedOutputs {
 }
 
 impl StateRange {
-    /// Appends this range to `ranges`. Extends the last range instead if this range follows it
-    /// directly and all other fields are equal.
+    /// Appends this range to `ranges`, or merges it into the last range. For example, `(1, 3)` and
+    /// `(4, 6)` become `(1, 6)` if all their other fields are equal.
     pub fn append_to(self, ranges: &mut Vec<StateRange>) {
         let range = self.range;
         match ranges.last_mut() {

@@ -16,8 +16,8 @@ pub struct UpdateTasks {
     pub changes: TaskChanges,
     /// `Some(true)` puts the tasks on hold, and `Some(false)` releases them.
     pub hold: Option<bool>,
-    /// Whether `changes` is the full set of options from a repeated submit; see
-    /// [`TaskChanges::resubmit`].
+    /// Whether the user has repeated the submitting command. `changes` then holds all its options,
+    /// and only those that differ from the previous command apply (see [`TaskChanges::resubmit`]).
     pub is_resubmit: bool,
     /// Whether the reply should have [`Updated::followers`].
     pub lists_followers: bool,
@@ -37,8 +37,9 @@ pub struct Updated {
     pub followers: Vec<(TaskId, TaskId)>,
 }
 
-/// Tells a child that attempts have outdated options. The child returns the attempts that have not
-/// started. Running attempts continue, but the site does not restart them on its own.
+/// Tells a worker or foreman that attempts have outdated options. It returns the attempts that have
+/// not started, and lets running attempts continue. If one of these is lost later, the site must
+/// leave the retry to the master, which has the new options.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Revise {
     /// The master that owns the tasks.

@@ -184,7 +184,8 @@ mod tests {
             key: WorkerKey {
                 site: "campus".to_owned(),
                 name: format!("w{number:05}"),
-                // Give the three foremen blocks of workers that grow in length.
+                // Spread the workers unevenly: f0 gets worker 0, f1 gets 1 to 3, f2 gets 4 to 8, f0
+                // gets 9 to 15, and so on.
                 foreman: format!("f{}", number.isqrt() % 3),
             },
             ..WorkerInfo::default()

@@ -129,6 +129,7 @@ fn wire_docs_list_every_kind_with_its_number_and_senders() {
         cell.parse::<u16>()
             .is_ok_and(|number| FrameKind::of(number).is_some())
     });
+    // The table of frames has five columns, which begin with number, name and senders.
     let kinds = listed.iter().filter(|row| row.len() == 5);
     let documented: Vec<[String; 3]> = kinds
         .map(|row| [row[0].clone(), row[1].clone(), row[2].replace(' ', "")])

@@ -10,6 +10,7 @@ proptest! {
 
     #[test]
     fn batches_keep_the_order_and_the_limits(
+        // Item sizes in bytes. Eight in nine are small, and the others may exceed a whole batch.
         weights in prop::collection::vec(prop_oneof![8 => 0_usize..400, 1 => 0_usize..2 * BODY_BYTES_MAX], 0..12_000)
     ) {
         let batches = cut(weights.iter().copied().enumerate(), |(_, weight)| *weight);

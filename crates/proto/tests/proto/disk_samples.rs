@@ -48,6 +48,7 @@ fn disk_full_frames_match_golden_files() {
 fn disk_full_reports_are_downgraded_for_version_9() {
     let downgraded = reports(
         AttemptEnd::Lost(Loss::NoSpace),
+        // Both failures become errno 28, `ENOSPC`.
         [28, 28].map(Failure::CannotStart),
     );
     assert_eq!(

@@ -22,7 +22,8 @@ use muster_proto::task::{
 use muster_proto::task::{Dependency, DependencyKind};
 use muster_proto::{AttemptNo, Digest, Epoch, RelPath, Resources, Span, TaskId};
 
-/// A deterministic generator of random values.
+/// A deterministic generator, which holds its random state. Most methods are named after the type
+/// that they generate. The number passed to `list_of` or `text` is a maximum length.
 pub struct Draw(u64);
 
 impl Draw {
@@ -119,6 +120,7 @@ impl Draw {
 
     fn digest(&mut self) -> Digest {
         let n = self.next();
+        // Repeat the eight bytes of `n` to fill the digest.
         Digest(std::array::from_fn(|i| (n >> (i % 8 * 8)) as u8))
     }
 
@@ -332,6 +334,7 @@ impl Draw {
             moves: self.pick(&[0, 1, 2]),
             lease_ahead: self.optional(|draw| muster_proto::task::LeaseAhead {
                 attempt_no: draw.attempt_no(),
+                // Task numbers have at most 31 bits.
                 awaited: vec![TaskId(draw.number() >> 33)],
                 basis: muster_proto::task::Basis(draw.number()),
             }),

@@ -19,8 +19,10 @@ pub fn exhausted(resource: Resource) -> Failure {
     }
 }
 
-/// Returns every failure in schema 1. Each match arm yields the next failure, so the exhaustive
-/// match keeps the list complete.
+/// Returns a sample of every failure that the first wire format (schema 1) has.
+///
+/// The list is written as a `match` that maps each failure to the next. Unlike an array, this stops
+/// compiling when someone adds a variant and forgets this file.
 pub fn failures() -> Vec<Failure> {
     let next = |failure: &Failure| match failure {
         Failure::Exit(_) => Some(Failure::Signal(9)),

@@ -1,6 +1,10 @@
 //! Checks wire encodings against `tests/golden/`, which has one line of hexadecimal for each
 //! sample.
 //!
+//! Peers negotiate a wire version per link, and each frame's header has a schema number for the
+//! format of its payload. Golden files are named after the frame's kind and schema. Messages of the
+//! file transfer ("bulk") protocol begin with a four-byte length, which `[4..]` skips.
+//!
 //! `MUSTER_GOLDEN=write` creates missing files, but never changes an existing file.
 
 use std::fs;
@@ -95,6 +99,7 @@ fn every_frame_kind_matches_its_golden_file() {
     let advice = "a released payload is frozen: add a tagged field instead";
     for &kind in FrameKind::ALL {
         let mut frames = samples(kind);
+        // Choose a wire version that encodes this kind in its first format, schema 1.
         let version = if kind == FrameKind::Pools {
             // Use version 8, because version 1 has no `Pools` frame.
             8
@@ -155,6 +160,8 @@ fn version_8_keeps_settings_and_user_variables_cannot_spoof_them() {
     let submit = submit_with_settings();
     let frame = Frame::from(submit.clone());
     assert_eq!(decoded(&encoded_for(8, &frame)), Some(frame));
+    // Version 8 encodes six settings as environment variables. If a user sets the same variables by
+    // hand, they must be dropped and not become settings.
     let environment = submit.template.variables();
     assert_eq!(environment.len(), submit.template.environment.len() + 6);
     let template = Arc::new(Template {
@@ -210,6 +217,7 @@ fn frames_are_downgraded_for_version_1() {
         );
     }
     assert_eq!(
+        // Versions 2 to 7 fall back to 1, and a future version to the newest known version.
         [1, 2, 7, 8, 9, 10, 11, 12, 13].map(spoken_version),
         [1, 1, 1, 8, 9, 10, 11, 12, 12]
     );
@@ -242,6 +250,7 @@ fn legacy_offer_has_the_capabilities_of_its_version() {
         [Capabilities::FEATURES, Capabilities::DIRECTORY_PATTERNS]
             .map(|needed| offer.capabilities.contains(needed))
     });
+    // Version 1 has neither capability, version 8 has only `FEATURES`, and version 9 has both.
     assert_eq!(offered, [[false, false], [true, false], [true, true]]);
 }
 
@@ -259,6 +268,7 @@ fn unknown_trailing_field_is_skipped_unless_required() {
         Frame::decode(header, &payload)
     };
     assert_eq!(read(false).as_ref(), Ok(&frame));
+    // Kind 34 is `Watch`.
     let name = "site".to_owned();
     assert_eq!(read(true), Err(WireError::UnknownField { kind: 34, name }));
 }
@@ -460,6 +470,7 @@ fn wire_constants_keep_their_values() {
 #[test]
 fn push_request_keeps_its_encoding() {
     let bytes = BulkRequest::Push.encode();
+    // The length 1 as a little-endian `u32`, then the variant number of `Push`.
     assert_eq!(bytes, [1, 0, 0, 0, 8]);
     assert_eq!(BulkRequest::decode(&bytes[4..]), Some(BulkRequest::Push));
 }

@@ -1,5 +1,8 @@
 //! Tests that no input from a peer causes a panic, allocates much more than its own size, or
 //! bypasses a limit.
+//!
+//! `header[6]` is a frame's schema, the version of its payload format. `[4..]` skips the length
+//! prefix of a file transfer ("bulk") message.
 
 use std::sync::Arc;
 
@@ -146,6 +149,7 @@ proptest! {
     #[test]
     fn a_damaged_frame_does_no_harm(seed: u64, damage in prop::collection::vec((any::<usize>(), any::<u8>()), 1..8)) {
         let frame = Draw::new(seed).frame();
+        // These three wire versions have different payload formats.
         let version = [1, 8, 9][(seed % 3) as usize];
         let mut payload = encoded_for(version, &frame).split_off(HEADER_BYTES);
         for (place, byte) in damage {
@@ -238,11 +242,13 @@ fn invalid_header_is_refused_without_its_payload() {
         })
     );
     for (kind, schema) in [
+        // Unassigned kinds.
         (0, 1),
         (28, 1),
         (31, 1),
         (81, 1),
         (u16::MAX, 1),
+        // Kind 1 (`Hello`) with schemas that it does not have.
         (1, 0),
         (1, 2),
         (1, u16::MAX),
@@ -256,8 +262,8 @@ fn invalid_header_is_refused_without_its_payload() {
 
 #[test]
 fn huge_declared_length_is_not_preallocated() {
-    // Start every kind of frame with a declared length of 2^63, or with a length equal to the
-    // number of remaining bytes.
+    // Start every kind of frame with a large varint, which may be read as a list's length. The
+    // prefixes are 2^63; 4 000, the number of bytes that follow; and 4 000 after two zero fields.
     let length_prefixes: [&[u8]; 3] = [
         &[0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 1],
         &[0xa0, 0x1f],

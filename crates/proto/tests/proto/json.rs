@@ -37,6 +37,7 @@ fn json_payloads_match_golden_files() {
     for &kind in FrameKind::ALL {
         let lines: String = samples(kind)
             .into_iter()
+            // The golden files list only the capability flags that wire version 9 had.
             .map(crate::waste_samples::with_v9_capabilities)
             .map(|frame| json(&frame).to_string() + "\n")
             .collect();

@@ -53,6 +53,8 @@ pub fn of(kind: FrameKind) -> Vec<Frame> {
     frames
 }
 
+/// Builds a `Submit` with a group of two tasks for each entry of `key_counts`. The entry is the
+/// number of keys in that group.
 fn submit(key_counts: &[usize]) -> Frame {
     let key = WorkKey {
         name: [7; 16],
@@ -80,6 +82,7 @@ fn submit_with_groups_matches_golden_file() {
 
 #[test]
 fn submit_with_wrong_key_count_is_refused() {
+    // The cases are: keys in only one group, too few keys, and too many keys.
     for keys in [[2, 0], [1, 1], [3, 2]] {
         assert_eq!(decoded(&encoded(&submit(&keys))), None, "{keys:?}");
     }

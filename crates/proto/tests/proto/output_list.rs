@@ -1,5 +1,6 @@
-//! Tests the conversion between the single encoded output list and the three lists in `RunResult`:
-//! returned files, dropped files and lower limits.
+//! Tests how `RunResult` is encoded. It has three lists: returned files, files that were dropped
+//! with the sandbox, and `ulimit` values that were lower on the worker than for the user. On the
+//! wire, they form a single list of `OutputEntry` values, as in earlier releases.
 
 use muster_proto::legacy::outputs::{EntryKind, ListLayout, OutputEntry, join, split};
 use muster_proto::outcome::{
@@ -18,7 +19,8 @@ proptest! {
     fn a_result_is_decoded_as_it_was_encoded(seed: u64) {
         let mut ran = RunResult::clone(&Draw::new(seed).run_result());
         prop_assert_eq!(tagged::read(&bytes_of(&ran)), Ok(ran.clone()));
-        // Also check the default layout, which current workers always use.
+        // `list_layout` remembers how the entries were arranged on the wire. Also check its
+        // default, which current workers always use.
         ran.list_layout = ListLayout::default();
         prop_assert_eq!(tagged::read(&bytes_of(&ran)), Ok(ran));
     }

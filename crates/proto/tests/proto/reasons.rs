@@ -35,7 +35,8 @@ fn each_reason_has_a_distinct_message() {
 
 #[test]
 fn samples_cover_every_note_and_wait_variant() {
-    // An index past the last variant fails to decode, whatever fields follow it.
+    // Decodes a variant number followed by zeros for its fields. That fails if the enum has no such
+    // variant.
     fn is_variant<T: serde::de::DeserializeOwned>(number: usize) -> bool {
         tagged::take::<T>(&[vec![number as u8], vec![0; 64]].concat()).is_ok()
     }
@@ -152,8 +153,8 @@ fn note_text_keeps_the_phrases_that_old_peers_match() {
 
     assert_eq!(received.notes.len(), status.notes.len());
     for (text, typed) in received.notes.iter().zip(&status.notes) {
-        // Skip the `HostFails` note. An older client cannot find the site in that text, and shows
-        // the note for all sites.
+        // Skip the `HostFails` note, whose text mentions `--exclude`. An older client cannot find
+        // the site in that text, and shows the note for all sites.
         if !text.to_string().contains("--exclude") {
             assert_eq!(classify(text), classify(typed), "{text}");
         }
@@ -195,6 +196,7 @@ fn unknown_typed_value_falls_back_to_text() {
     let with_further_field = [known_kind.clone(), vec![1]].concat();
     let mut field = Vec::new();
     tagged::append(
+        // The first value has no origin (0) and the unknown variant number 120.
         &vec![vec![0, 120, 7], with_further_field, known_kind],
         &mut field,
     );
@@ -239,6 +241,8 @@ fn typed_value_with_control_character_is_refused() {
         ..StatusReply::default()
     };
     let mut bytes = encoded(&status.into());
+    // The name is sent twice: in the text, then in the typed value. Replace only the second `~`
+    // with the escape character.
     let typed_name_offset = bytes
         .iter()
         .rposition(|byte| *byte == b'~')
@@ -282,7 +286,8 @@ fn frames() -> Vec<Frame> {
     frames_with(notes())
 }
 
-/// Returns the frames with only the notes that the golden files have.
+/// Returns the frames with only the notes that the golden files have, which are the variants before
+/// `ExcludedBySites`.
 fn released_frames() -> Vec<Frame> {
     let is_released = |kind: &NoteKind| !matches!(kind, NoteKind::ExcludedBySites { .. });
     frames_with(

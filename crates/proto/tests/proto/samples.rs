@@ -386,6 +386,7 @@ pub fn template_in_place() -> Template {
         inode: 1 << 40,
         marker: "/data/user/.local/state/muster/in-place/1".to_owned(),
         umask: 0o022,
+        // `RLIMIT_NOFILE` (7), with its soft and hard limit.
         limits: vec![(7, 1_024, u64::MAX)],
     };
     Template {
@@ -623,6 +624,7 @@ fn reports() -> Frame {
         .map(|failure| AttemptEnd::Ran(ran(Err(failure))));
     let losses = Loss::ALL
         .into_iter()
+        // Schema 1 has only the variants up to `NotStaged`.
         .filter(|(loss, _)| *loss <= Loss::NotStaged)
         .map(|(loss, _)| AttemptEnd::Lost(loss));
     let ends = [AttemptEnd::Ran(ran(Ok(())))]

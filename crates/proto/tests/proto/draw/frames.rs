@@ -1,4 +1,5 @@
-//! Generates random frames and their parts from a seed.
+//! Generates random frames and their parts from a seed. `Draw` is the random generator, and the
+//! number passed to `list_of` or `text` is a maximum length.
 
 use std::sync::Arc;
 
