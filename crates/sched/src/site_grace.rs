@@ -19,8 +19,9 @@ impl SiteGrace {
     /// Returns the grace period for a task at `site`. `at_stake` is the run time that restarting
     /// the task would lose.
     ///
-    /// If no period is configured, the grace period equals `at_stake`, clamped to fixed bounds. If
-    /// the site never returns, waiting has then only doubled the lost time.
+    /// If no period is configured, the grace period equals `at_stake`, clamped to fixed bounds. For
+    /// example, the parent waits 20 minutes for a task that has run for 20 minutes. If the site
+    /// never returns, the wait has only doubled the lost time.
     pub fn of(&self, site: &str, at_stake: Span) -> Span {
         let configured = self.sites.get(site).copied().or(self.all);
         configured.unwrap_or_else(|| at_stake.clamp(FOREMAN_GRACE, FOREMAN_GRACE_MAX))

@@ -1,5 +1,8 @@
 //! Staging: fetches a task's input files into the cache of a foreman or worker, and pins them there
 //! until the task releases them.
+//!
+//! A task's inputs come from its `Template` (settings that many tasks share) and from its own
+//! `TaskBody`. The methods do no IO. They produce `Output` values, which the caller carries out.
 
 use muster_proto::machine::{Output, Urgency};
 use muster_proto::outcome::RunResult;
@@ -60,8 +63,9 @@ impl Cache {
         digests
     }
 
-    /// Marks the checkpoint that an attempt started from for eviction, if the attempt succeeded or
-    /// saved a newer checkpoint.
+    /// Lets the cache evict the checkpoint from which an attempt resumed. That checkpoint is
+    /// obsolete once the attempt has succeeded or saved a newer checkpoint. Files that are also
+    /// part of the attempt's result are kept.
     pub fn drop_superseded(&mut self, body: &TaskBody, ran: &RunResult) {
         if let Some(previous) = body.checkpoint()
             && (ran.result.is_ok() || ran.checkpoint().is_some())
@@ -82,7 +86,7 @@ impl Cache {
         unpinned.fold(0, |sum, file| sum.saturating_add(file.bytes))
     }
 
-    /// Returns the output that fetches a file over `link`, or `None` if the cache has no entry for
+    /// Returns the instruction to fetch a file over `link`, or `None` if the cache has no entry for
     /// the file.
     pub fn fetch_from<E, C>(&self, link: LinkId, digest: Digest) -> Option<Output<E, C>> {
         Some(Output::Fetch {

@@ -84,7 +84,8 @@ pub fn host_notes(
     listed.map(NoteKind::HostFails).collect()
 }
 
-/// The maximum number of children that notes list by name. Further children are only counted.
+/// The maximum number of children that one kind of note lists by name. Disconnected and quarantined
+/// children each get half of a site's notes, less one note that counts the omitted children.
 const NAMED_MAX: usize = NOTES_PER_SITE_MAX / 2 - 1;
 
 /// Describes the link to a parent.

@@ -6,9 +6,10 @@ use muster_proto::task::Template;
 /// Returns whether the earlier attempt may continue, or deliver the task's result, in place of the
 /// later one.
 ///
-/// Sandboxed attempts are independent, so either may win. In-place attempts write to the same user
-/// directory, so the later attempt must win. If it were cancelled, it could leave the earlier
-/// attempt's files half overwritten (guarantee W8).
+/// Attempts in separate sandboxes are independent, so either may win. A task with the `in_place`
+/// setting runs directly in the user's directory, so both attempts write to the same files.
+/// Cancelling the later attempt could leave those files half overwritten, so the later attempt must
+/// win (guarantee W8).
 pub fn may_prefer_earlier_attempt(template: &Template) -> bool {
     template.in_place.is_none()
 }

@@ -25,13 +25,16 @@ use crate::outbox::send_now;
 /// counted.
 const NAMED_MAX: usize = 4;
 
-/// The user queries that are waiting for replies from children.
+/// The user queries that are waiting for replies from children (workers or foremen).
+///
+/// A `FanOut<T>` tracks queries that were sent to several foremen, and collects the replies as a
+/// list of rows of type `T`. In the frames, the request id is called `ask`.
 #[derive(Debug, Default)]
 pub struct UserQueries {
     status: FanOut<StatusRow>,
     files: FanOut<Sentence<Explanation>>,
-    /// Queries about workers. Each row pairs a request id (`ask` in the frames) with a list of
-    /// workers. The first row has the id that the user sent.
+    /// Queries about workers. Each row is `(request id, workers)`. The first row holds this
+    /// process's own workers and the user's request id. Each foreman's reply adds a row.
     workers: FanOut<(u64, KnownWorkers)>,
     output_reads: ForwardedRequests,
 }
@@ -300,11 +303,12 @@ fn timeout_start(now: Time, children: &ChildRegistry) -> Time {
     for (_, link) in children.sites() {
         *sites.entry(link).or_default() += 1;
     }
+    // Subtract the foreman's own site.
     let nested = sites.into_values().max().map_or(0, |sites| sites - 1);
     now + Span(NESTED_SITE_WAIT.0 * nested.min(NESTED_SITES_MAX))
 }
 
-/// The extra wait for each site below a foreman, for up to `NESTED_SITES_MAX` sites.
+/// The extra wait (250 ms) for each site below a foreman, for up to `NESTED_SITES_MAX` sites.
 const NESTED_SITE_WAIT: Span = Span(250_000);
 const NESTED_SITES_MAX: u64 = 4;
 

@@ -89,6 +89,7 @@ impl WorkerSamples {
     }
 }
 
-/// The maximum size of one worker's features, so that all samples fit into one frame together with
-/// the tasks.
+/// The maximum encoded size of one worker's feature names, counting 3 bytes of overhead per name. A
+/// worker that exceeds it is not sampled, because all samples must fit into one frame, which also
+/// lists the waiting tasks.
 const FEATURES_BYTES_MAX: usize = 4 << 10;

@@ -204,10 +204,12 @@ pub fn policy_table(reports: &[RunReport]) -> Table {
     let mut table = Table::new("The same tasks, simulated", columns);
     let first_s = reports.first().map_or(0.0, |report| report.makespan_s);
     for report in reports {
+        // `set` lists the settings that were overridden for this simulation.
         let policy = match report.set.as_slice() {
             [] => "as it was".to_owned(),
             set => set.join(" "),
         };
+        // `received` counts successful tasks, and `assigned` counts attempts.
         let ended = report.received + report.failed;
         table.push([
             policy,

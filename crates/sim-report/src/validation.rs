@@ -1,4 +1,4 @@
-//! Compares the real and the simulated run of a validation workload.
+//! Checks the simulator's accuracy, by comparing a real and a simulated run of the same workload.
 
 use std::collections::BTreeMap;
 
@@ -97,7 +97,8 @@ pub struct ValidationResult {
     pub simulated: RunSummary,
     /// Wall-clock seconds that the simulation took.
     pub simulating_s: f64,
-    /// Whether a CPU is at or near saturation.
+    /// Whether the workload keeps a CPU at or near saturation, in which case a larger error is
+    /// tolerated.
     pub is_saturated: bool,
 }
 

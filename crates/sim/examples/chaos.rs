@@ -1,8 +1,8 @@
-//! Runs chaos tests: `chaos [FIRST_SEED [END_SEED [PROFILE [--all-pairs]]]]`. The end seed is
-//! exclusive.
+//! Runs chaos tests, which are simulations with random faults: `chaos [FIRST_SEED [END_SEED
+//! [PROFILE [--all-pairs]]]]`. The end seed is exclusive.
 //!
-//! With `--all-pairs`, the command also fails if feature coverage is incomplete: some pair of
-//! compatible features never took effect on the same task.
+//! With `--all-pairs`, the command also checks that the seeds have tested Muster's features in
+//! combination. It fails unless every two compatible features were both used by at least one task.
 
 use std::process::ExitCode;
 
@@ -32,6 +32,7 @@ fn main() -> Result<ExitCode, Box<dyn std::error::Error>> {
         "{} seeds, {} tasks, {} runs, {} repeats, {} events; failed: {failed:?}",
         report.seeds, report.tasks, report.runs, report.recomputed, report.events
     );
+    // The worst fairness measured while several masters competed for the same workers.
     if let Some(share) = report.share {
         println!("{share:?}");
     }

@@ -13,6 +13,7 @@ struct EarliestEnd;
 impl PlacementPolicy for EarliestEnd {
     fn cost(&self, candidate: &Candidate<'_>) -> f64 {
         let run_s = candidate.run_time.map_or(0.0, |time| time.as_secs_f64());
+        // Add the time to download the missing inputs, assuming 100 MB/s.
         run_s + candidate.missing_bytes as f64 / 100e6
     }
 }

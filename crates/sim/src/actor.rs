@@ -1,8 +1,8 @@
 //! Actors, which are simulated hosts with one process each. Defines the interface of an actor's
 //! state machine, and the events that observers see.
 //!
-//! In this file, a "run" is one attempt of a task on a worker. A bare `u64` in an enum variant is
-//! the run's ID. The "world" is the simulator that hosts the actors.
+//! In this file, a "run" is one attempt of a task on a worker. The "world" is the simulator that
+//! hosts the actors.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -60,17 +60,17 @@ pub trait RoleStateMachine:
 pub enum LocalEffect {
     /// Start an attempt.
     StartRun(Box<SimulatedRun>),
-    /// Ask a run to exit gracefully and collect its checkpoint.
+    /// Ask the run with this ID to exit gracefully, and collect its checkpoint.
     StopRun(u64),
-    /// Raise or remove the time limit of a run.
+    /// Raise the time limit of the run with this ID. `None` removes the limit.
     ExtendRun(u64, Option<Span>),
     /// Copy a file from the site's data directories into the content store.
     ReadData(DataRequest),
     /// Write a file to the storage of the foreman's site.
     WriteData(Box<muster_foreman::WriteRequest>),
-    /// Withdraw a queued run, unless it has already started.
+    /// Withdraw the queued run with this ID, unless it has already started.
     RecallRun(u64),
-    /// Kill the processes of a run. Its end is still reported with a [`LocalInput`].
+    /// Kill the processes of the run with this ID. Its end is still reported with a [`LocalInput`].
     KillRun(u64),
     /// Free caches that are kept for later runs. The simulator has none.
     FreeCaches,
@@ -81,13 +81,13 @@ pub enum LocalEffect {
 /// An input that only workers or only foremen receive.
 #[derive(Clone, Debug)]
 pub enum LocalInput {
-    /// A run has ended by itself, and its outputs are collected.
+    /// The run with this ID has ended by itself, and its outputs are collected.
     RunEnded(u64, Box<RunResult>),
-    /// A run was lost, because its host could not run it.
+    /// The run with this ID was lost, because its host could not run it.
     RunLost(u64, Loss),
-    /// A run was killed on request.
+    /// The run with this ID was killed on request.
     RunKilled(u64),
-    /// A run was recalled before it started.
+    /// The run with this ID was withdrawn by `RecallRun` before it started.
     RunRecalled(u64),
     /// A file from the site's data directories has been copied into the content store.
     DataRead(DataRequest, FileRef),
@@ -111,6 +111,7 @@ pub struct SimulatedRun {
     pub attempt: AttemptId,
     /// Program and arguments; see `chaos_task` and `task_model`.
     pub argv: Argv,
+    /// The settings that the task shares with other tasks.
     pub template: Arc<Template>,
     pub resources: Resources,
     /// The indices of the assigned GPUs.
@@ -131,7 +132,8 @@ pub struct SimulatedRun {
     pub grace: Span,
     /// The microarchitecture level of the host's CPU, or 0 if it is unknown.
     pub processor_level: u8,
-    /// Whether the host lacks the program that some tasks need. Set by the world.
+    /// Whether this host simulates a missing program, so that tasks which need the program fail.
+    /// Set by the world.
     pub lacks_program: bool,
     /// Set by the world when the run starts.
     pub started: Time,
@@ -142,6 +144,7 @@ pub struct SimulatedRun {
 impl SimulatedRun {
     /// Returns all files that must be in the worker's store.
     pub fn files(&self) -> impl Iterator<Item = &InputFile> {
+        // A pack is one file that bundles several small outputs of a task.
         let packs = self
             .made_inputs
             .iter()
@@ -307,8 +310,8 @@ pub struct ActorSpec<P> {
     /// Packet loss on the links to the parents, in parts per million, in addition to the world-wide
     /// loss rate.
     pub loss_ppm: u64,
-    /// The network link of each parent, in the order of `parents`, shared by all children of that
-    /// parent. If empty, transfer times come from the world's configuration.
+    /// One network link for each entry of `parents`. All children of a parent share that parent's
+    /// link. If empty, transfer times come from the world's configuration.
     pub parent_links: Vec<LinkChannels>,
     /// The network link of the actor's own site or campus, which transfers also cross.
     pub own_link: Option<LinkChannels>,

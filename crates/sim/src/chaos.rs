@@ -1,5 +1,5 @@
-//! Chaos tests: each seed generates a simulated federation (a "world"), its workload and its
-//! faults.
+//! Chaos tests: each seed generates a "world" of simulated masters, foremen, workers and users,
+//! with a workload and faults. A `Profile` sets the kind of world and the faults that are allowed.
 //!
 //! A test has two phases. In the first, faults are injected and no guarantee may be violated. In
 //! the second, all faults are healed and the world must recover: every user receives all outcomes,
@@ -106,13 +106,16 @@ struct ChaosOutcome {
     event_hash: EventHash,
     tasks: u64,
     runs: u64,
+    /// Tasks that ran again because a site had lost their outputs.
     recomputed: u64,
     coverage: Coverage,
+    /// The worst fairness measured while several masters competed for one foreman's workers.
     share: Option<SmallestShare>,
     description: String,
     transcript: Vec<String>,
 }
 
+/// Simulates one seed. Each `fork(n)` derives an independent random stream, labelled `n`.
 fn run_seed(seed: u64, profile: &Profile, transcript: Option<Transcript>) -> ChaosOutcome {
     let mut generated = generate_world(seed, profile);
     if profile.has_updates {
@@ -125,6 +128,7 @@ fn run_seed(seed: u64, profile: &Profile, transcript: Option<Transcript>) -> Cha
             generated.longest_run,
         ));
     }
+    // Some checks apply only while no fault has any effect. Small disks are a permanent fault.
     if profile.topology == Topology::Sites {
         checkers.fault_free_since = Time(0);
     } else if generated.fault_plan.cache_disk_bytes.is_none() {
@@ -254,6 +258,7 @@ fn run_phases(
         }
         check_wait_reasons(world);
         let now = world.now();
+        // No task may wait for long while a suitable slot is free.
         world.observer.checkers.check_idle_fit(now);
         let until = world.now() + FINISH_POLL_INTERVAL;
         if !advance(world, until) {
@@ -416,6 +421,7 @@ fn explain(world: &ChaosWorld, tasks: &[TaskKey]) -> String {
 /// Reports leaked result files. Only processes that were never killed are checked.
 fn check_leftover_results(world: &mut ChaosWorld) {
     let results = world.observer.checkers.unneeded_results();
+    // `incarnation` counts how often the process has started.
     let never_killed = |actor: &ActorId| {
         !world.identity(*actor).role.is_person() && world.incarnation(*actor) == 1
     };
@@ -465,7 +471,8 @@ fn add_violation(
 /// also limits how long all workers may be idle while something is unfinished.
 pub const RECOVERY_MAX: Span = Span::secs(600);
 
-/// How long after the last fault all grace periods, quarantines and drain windows have expired.
+/// The time after the last fault by which its effects have worn off, because timers such as
+/// reconnect grace periods and worker quarantines have expired.
 const FAULT_AFTERMATH: Span = Span::secs(300);
 /// How often to check whether the world has finished. The odd value avoids coinciding with users'
 /// requests, which come at whole seconds.

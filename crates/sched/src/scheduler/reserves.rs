@@ -41,7 +41,7 @@ pub(super) struct ReservedTasks {
     /// Every task in a reserve, by task index. The value is `Some` if a site has the task's inputs.
     by_task: FxHashMap<u32, Option<StagedTask>>,
     staged: BTreeSet<StagedTask>,
-    /// Reserve tasks that have left their queue since the last call to `take_unreserved`.
+    /// Tasks that have left their queue, and so their reserve, since the last `take_unreserved`.
     departed: Vec<TaskKey>,
 }
 
@@ -49,8 +49,8 @@ pub(super) struct ReservedTasks {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct StagedTask {
     child: ChildId,
-    /// The task's group of similarly sized classes (see `ladder`). All tasks in a step have the
-    /// same submitter and priority.
+    /// The number of the task's step. A step is a group of classes with the same submitter, the
+    /// same priority and similar resource requests (see `ladder`).
     step: u32,
     position: u64,
     task: u32,
@@ -129,7 +129,7 @@ impl Scheduler {
             .then(|| self.describe_class(class.0))
     }
 
-    /// Whether a task occupies a counted resource of its project.
+    /// Whether a task needs a resource that is limited across the whole project, such as a licence.
     pub fn uses_project_resources(&self, key: TaskKey) -> bool {
         let uses = |task| {
             !self
@@ -205,9 +205,10 @@ impl Scheduler {
         Some(Span(everywhere.recent()?.0.saturating_mul(percent) / 100))
     }
 
-    /// Returns a task from `child`'s own reserve, if one should be leased instead of the default
-    /// choice. The default choice is `suited` if given, and otherwise `first`, the head of the
-    /// queue.
+    /// Returns a task from `child`'s own reserve, if that task should be leased next.
+    ///
+    /// `first` is the head of the queue. `suited` is a task that the caller has already picked as a
+    /// better match for this child, if any.
     pub(super) fn own_reserved_task(
         &mut self,
         first: u32,
@@ -239,8 +240,9 @@ impl Scheduler {
         self.tasks.position(task) == last_position(self.tasks.get(task).key)
     }
 
-    /// Returns whether at most one round of tasks waits before `position`, among those with the
-    /// same submitter and priority as `first`.
+    /// Returns whether a site may skip from the task `first` to `position`. It may skip one round.
+    /// For example, with 100 cores in total and 4 cores per task, it may skip 25 tasks. Only tasks
+    /// with the same submitter and priority as `first` are counted.
     fn is_within_round(&self, first: u32, position: u64) -> bool {
         let class = self.tasks.get(first).class;
         let cores_milli = self
@@ -292,6 +294,7 @@ pub struct QueueWalk<'a> {
     skipped: BTreeSet<u32>,
 }
 
+/// Orders the submitters. `core_time` sums the expected core time of their tasks visited so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct PersonTurn {
     priority: Reverse<i32>,

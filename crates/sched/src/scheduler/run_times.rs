@@ -1,5 +1,8 @@
-//! Run time statistics for each task category. A category can be shared by several classes (queues
-//! of tasks with equal requirements).
+//! Run time statistics for each category: a named kind of task, whose runs are expected to take
+//! similar times.
+//!
+//! The scheduler queues tasks in classes, one for each set of requirements. Several classes can
+//! belong to one category.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -61,9 +64,8 @@ impl RunTimes {
 #[derive(Debug)]
 pub(super) struct Category {
     name: Arc<str>,
-    /// The number of classes in this category.
     classes: u32,
-    /// The logical time at which the category lost its last class.
+    /// The value of `Categories::clock` when the category lost its last class.
     idle_since: u64,
     pub run_times: RunTimes,
     pub estimate: CategoryEstimate,
@@ -82,6 +84,7 @@ pub(super) struct Categories {
     by_name: BTreeMap<Arc<str>, u32>,
     /// Categories without a class, keyed by `idle_since`.
     idle: BTreeMap<u64, u32>,
+    /// Counts the calls to `release`, which tells which category has been idle longest.
     clock: u64,
 }
 

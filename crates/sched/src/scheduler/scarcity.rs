@@ -4,9 +4,9 @@
 //! These tasks are scheduled before all others. Otherwise ordinary tasks would take the cores of
 //! the scarce workers, and leave the GPUs or memory idle.
 //!
-//! A task with many cores may happen to fit only on those same workers. While GPU or large-memory
-//! tasks are waiting, the many-core task also counts as scarce, so that it can compete for the
-//! workers.
+//! There is one special case. Suppose that only the GPU workers have enough cores for a 64-core
+//! task. GPU tasks would always go first and starve that task. So while GPU tasks are waiting, the
+//! 64-core task counts as scarce too. The same holds for large-memory workers.
 //!
 //! A class is a queue of tasks with equal requirements. A shape is one worker's total resources.
 
@@ -64,8 +64,8 @@ impl WorkerCensus {
         self.wanted_shapes = wanted;
     }
 
-    /// Classifies a request. Its core count matters only while other tasks wait for scarce workers,
-    /// because needing many cores should not by itself move a task ahead.
+    /// Returns `Scarce` if a request needs scarce GPUs or memory, or if it fits only on workers in
+    /// `wanted_shapes` (the special case in the module documentation).
     pub fn supply_for(&self, request: &Resources) -> Supply {
         let request = Resources {
             disk_bytes: 0,
@@ -126,5 +126,5 @@ impl Scheduler {
     }
 }
 
-/// The maximum number of waiting classes that are used to decide which workers are wanted.
+/// The maximum number of requests that `set_waiting` looks at.
 const WANTED_MAX: usize = 64;

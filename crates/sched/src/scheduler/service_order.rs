@@ -9,9 +9,10 @@
 //! Rules 2 and 4 are static, so classes are kept sorted by them. Rules 1 and 3 depend on usage,
 //! which changes with every placement (see `shares`).
 //!
-//! A scheduling pass therefore keeps a list of **heads**. For each project it takes the highest
-//! priority that still has tasks, and at that priority it takes each person's next class. The head
-//! with the smallest [`Turn`] gets the slot.
+//! A scheduling pass therefore keeps a list of **heads**: the classes that could go next. For
+//! example, if Alice and Bob both have tasks at a project's highest priority, that project has two
+//! heads: Alice's first class and Bob's first class. The head with the smallest [`Turn`] gets the
+//! slot.
 //!
 //! Classes that need scarce workers go through this order before all other classes (see
 //! `scarcity`).
@@ -33,12 +34,13 @@ pub(super) struct Rank {
     /// The project's index in `Shares`.
     pub master: u32,
     pub priority: Reverse<i32>,
-    /// The submitter's index in `Shares`.
+    /// The index in `Shares` of the person who submitted the tasks.
     pub person: u32,
     /// The queue position of the class's first task.
     pub position: u64,
     pub class: u32,
-    /// The class's step: its group of similarly sized classes (see `ladder`).
+    /// The class's group in a `Ladder`. A ladder is an index that sorts classes into groups, called
+    /// steps, by the size of their resource requests.
     pub step: u32,
 }
 
@@ -91,7 +93,7 @@ pub(super) struct ServiceOrder {
     all: BTreeSet<Rank>,
     /// The ranks of the classes that are not parked.
     open: BTreeSet<Rank>,
-    /// The classes that no worker can run. Passes skip them.
+    /// The classes that are set aside because no worker can run them. Passes skip them.
     parked: BTreeSet<u32>,
     /// Indexes the open and the parked classes by size, so that a pass can skip classes that are
     /// too large. Kept only while there are many classes.
@@ -144,8 +146,8 @@ impl ServiceOrder {
         }
     }
 
-    /// Builds the index by steps when there are many classes, and drops it when there are few, so
-    /// that ordinary workloads do not pay for it.
+    /// Builds the ladders when there are many classes, and drops them when there are few, so that
+    /// ordinary workloads do not pay for them.
     pub fn update_ladders(&mut self, size_of: impl Fn(u32) -> Size) {
         if self.all.len() < INDEXED_CLASSES_MIN / 2 {
             self.ladders = None;
@@ -157,12 +159,12 @@ impl ServiceOrder {
         }
     }
 
-    /// Returns the open classes by step, if there are many classes.
+    /// Returns the ladder of the classes that are not parked, if the ladders are built.
     pub fn open_ladder(&self) -> Option<&Ladder> {
         self.ladders.as_ref().map(|ladders| &ladders.open)
     }
 
-    /// Returns the steps of all classes, if there are many classes.
+    /// Returns the steps of both ladders, if the ladders are built.
     pub fn steps(&self) -> Option<impl Iterator<Item = &Step>> {
         self.ladders
             .as_ref()
@@ -183,7 +185,7 @@ impl ServiceOrder {
         self.replace(None, rank, size);
     }
 
-    /// Returns the open classes of the same person and priority that follow `rank`.
+    /// Returns the classes of the same person and priority that follow `rank` and are not parked.
     pub fn followers(&self, rank: Rank) -> impl Iterator<Item = &Rank> {
         let end = rank.end_of_person();
         self.open
@@ -257,5 +259,5 @@ impl Contenders<'_> {
     }
 }
 
-/// The number of classes with ready tasks at which the index by step is built.
+/// The number of classes with ready tasks at which the ladders are built.
 const INDEXED_CLASSES_MIN: usize = 64;

@@ -3,13 +3,13 @@
 //! **holder** is either a project or a submitter. A holder owns classes (queues of tasks with equal
 //! requirements).
 //!
-//! A holder's **dominant share** is the largest fraction that its tasks take of all cores, GPUs,
-//! memory or disk. Its usage is the dominant share multiplied by time. The next free slot goes to
-//! the holder with the lowest usage relative to its weight. A holder that has used less than the
-//! others is said to have **credit**.
+//! A holder's **dominant share** is the largest fraction that its tasks take of any resource. For
+//! example, with 20 % of the cores and 50 % of the GPUs, it is 50 %. The holder's usage is its
+//! dominant share multiplied by time. The next free slot goes to the holder with the lowest usage
+//! relative to its weight. A holder that has used less than the others has **credit**.
 //!
-//! Running tasks are charged in advance, at the longest typical run time. Otherwise a holder with
-//! long tasks would take every slot before it had any usage.
+//! Running tasks are charged in advance, as if they took as long as the slowest holder's tasks
+//! typically do. Otherwise a holder with long tasks would take every slot before it had any usage.
 //!
 //! GPUs, memory and disk count only while they are **contested**, that is, while another holder's
 //! waiting tasks need them. Memory and disk must also be at least as heavily used as the cores,
@@ -50,15 +50,15 @@ pub(super) struct Shares<K> {
 pub(super) struct Share {
     group: u32,
     weight: u32,
-    /// The number of the holder's classes.
     classes: u32,
     /// The number of the holder's classes that have ready tasks.
     pub queues: u32,
     /// The resources that the holder's running tasks occupy.
     pub used: ResourceSum,
-    /// The resources that the holder's prefetched tasks request.
+    /// The resources requested by tasks that are already leased but still wait for a slot.
     pub waiting: ResourceSum,
-    /// The sum of one request from each of the holder's queues.
+    /// Shows which resources the holder's ready tasks need. Each class with ready tasks adds its
+    /// request once, however many tasks it has.
     pub queued: ResourceSum,
     /// The resources that the waiting tasks of the other holders in the group request.
     contested: ResourceSum,
@@ -68,7 +68,8 @@ pub(super) struct Share {
     part: u64,
     /// The accumulated usage: `part` times microseconds, divided by the weight.
     accumulated_usage: u128,
-    /// Whether the holder had tasks at the last comparison of shares, or shortly before.
+    /// Whether the holder had tasks at the last scheduling pass, or within `CREDIT_EXPIRY` before
+    /// it.
     is_active: bool,
     /// When the holder's last task ended.
     pub last_task_ended_at: Time,
@@ -88,7 +89,7 @@ impl Share {
         used
     }
 
-    /// Returns the weighted usage from occupying the dominant share `part` for `span`.
+    /// Returns the weighted usage from occupying a dominant share for `span`.
     fn charge(&self, part: u64, span: Span) -> u128 {
         u128::from(part) * u128::from(span.0) * u128::from(DEFAULT_WEIGHT) / u128::from(self.weight)
     }
@@ -253,8 +254,10 @@ impl<K: Ord + Clone> Shares<K> {
     }
 
     /// Caps the credit that a holder can build up, so that it cannot later monopolise the workers.
-    /// A returning holder starts level with the others, and no holder falls more than a few run
-    /// times behind.
+    ///
+    /// When an idle holder becomes active, its usage is raised to the lowest usage among the active
+    /// holders. In addition, no holder's usage may trail the highest usage by more than
+    /// `CREDIT_RUNS_MAX` units.
     fn limit_credit(&mut self, now: Time, members: &[u32]) {
         let present = || {
             members
@@ -376,8 +379,8 @@ impl<K: Ord + Clone> Shares<K> {
 }
 
 impl Scheduler {
-    /// Returns the resources that each submitter with tasks at `child` uses at other sites. Empty
-    /// unless several submitters compete at that foreman.
+    /// Returns, by submitter name, the resources used at sites other than the foreman `child`.
+    /// Lists only submitters with tasks at that foreman, and is empty unless there are several.
     pub fn usage_elsewhere(&self, master: MasterId, child: ChildId) -> Vec<(String, Resources)> {
         let people = &self.classes.people;
         let child = self
@@ -460,7 +463,8 @@ const WHOLE: u64 = 1 << 20;
 /// The maximum credit of a holder with ready tasks. One unit of credit is the use of all workers
 /// for the longest typical run time. The fairness guarantee Q1 is measured over the same period.
 const CREDIT_RUNS_MAX: u128 = 10;
-/// How long a master is given to answer a result with another task.
+/// How long to wait after a task has finished, in case its holder reacts by submitting another
+/// task.
 pub(super) const REPLY_WAIT: Span = Span::secs(1);
 /// The time without tasks after which a holder loses its accumulated credit.
 const CREDIT_EXPIRY: Span = Span::secs(60);

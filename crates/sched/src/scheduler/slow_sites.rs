@@ -2,10 +2,9 @@
 //! does not slow the work down (guarantee S4).
 //!
 //! A slow site helps with a long queue. Near the end of a batch, however, its tasks would finish
-//! after all others. The scheduler therefore estimates when the other sites would have emptied the
-//! queue. A slow site gets a task only if it can deliver the result before then. Otherwise the
-//! site's children (workers or foremen) are **held**: their slots stay unused until the decision is
-//! reviewed.
+//! after all others. For example, if the other sites will empty the queue in 10 minutes, a site
+//! that needs 30 minutes per task should not get another one. That site's children (workers or
+//! foremen) are then **held**: their slots stay unused until the decision is reviewed.
 //!
 //! A class is a queue of tasks with equal requirements. Run times are recorded per category, which
 //! may cover several classes. Turnaround is the time from a task's lease to its delivered result.
@@ -22,10 +21,11 @@ use super::{ChildId, Scheduler};
 /// The children whose free slots are left unused.
 #[derive(Debug, Default)]
 pub(super) struct SlowSites {
-    /// The children that were skipped since the last review, each with the time at which skipping
-    /// began.
+    /// The children that were held since the last review, each with the time at which it was first
+    /// held.
     held: BTreeMap<ChildId, Time>,
-    /// The value of `held` before the last review.
+    /// The value of `held` before the last review. A child that is held again keeps its original
+    /// time.
     held_before: BTreeMap<ChildId, Time>,
     review_at: Option<Time>,
     /// Whether this is a foreman's scheduler, which sees only the tasks that were leased to it.
@@ -116,8 +116,8 @@ impl Scheduler {
         {
             return false;
         }
-        // Hold a site until its first large upload has measured its link, because a task cannot be
-        // moved once it has started.
+        // While a site's first large result is still uploading, its link speed is unknown. Hold the
+        // site until then, because a task cannot be moved once it has started.
         let is_link_unmeasured = task.output_bytes >= LARGE_RESULT_BYTES_MIN
             && measured.upload.pending_bytes > 0
             && !measured.upload.is_measured_for(task.output_bytes);
@@ -138,8 +138,9 @@ impl Scheduler {
             .or(slow.held_before.get(&id))
             .copied()
             .unwrap_or(self.now);
-        // If the other sites have stalled, add the stalled time to their estimate. The slow site
-        // then gets the task eventually, so no task waits for ever.
+        // The other sites are stalled if no lease has begun or ended there for longer than one
+        // turnaround. The excess time is added to their estimate below. It keeps growing, so the
+        // slow site gets the task eventually.
         let stalled = self.now.since(since.max(others.active_at)) - others.fastest;
         // Use a pessimistic estimate for this site, because a late result costs much more than an
         // idle slot.

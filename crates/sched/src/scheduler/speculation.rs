@@ -12,10 +12,11 @@ use super::{ChildId, ChildKind, Placement, Scheduler};
 impl Scheduler {
     /// Starts a speculative copy of a task at another child with a free slot, if there is one.
     pub(super) fn begin_speculative_run(&mut self, task: u32) -> Option<Placement> {
+        // A copy counts against limits, such as the maximum number of running tasks.
         if self.limit_of(self.tasks.get(task).class).is_some() {
             return None;
         }
-        // This call also fills `self.candidates`.
+        // Collect the other children that have a free slot into `self.candidates`.
         self.count_other_free_children(task, CHILDREN_SEARCHED_MAX);
         let free = self.candidates.iter().map(|child| child.number);
         // Prefer a worker, which is certain to start the copy. A foreman's report may be outdated.

@@ -1,8 +1,11 @@
 //! Finds stragglers: attempts that run much longer than others in their category. A straggler is
 //! either aborted and retried on another child (`--fast-abort`), or gets a speculative copy there.
 //!
-//! A child is a worker or foreman. A class is a queue of tasks with equal requirements. Run times
-//! are recorded per category, which may cover several classes.
+//! A child is a worker or foreman. A class is a queue of tasks with equal requirements. A category
+//! is a kind of task for which run times are recorded, and may cover several classes.
+//!
+//! Each class lists its running attempts in `watched`, grouped by how often their time limit has
+//! been doubled. Within a group, the oldest attempt reaches its limit first.
 //!
 //! This module also combines all of the scheduler's timers in `deadline`.
 
@@ -52,7 +55,8 @@ impl Scheduler {
                 && straggler.due <= now
             {
                 let aborted = out.len() - before;
-                // Abort only if a free child remains after each task aborted so far has taken one.
+                // Each aborted task needs a free child of its own. For example, a third abort
+                // requires three free children.
                 if self.count_other_free_children(straggler.task, aborted + 1) > aborted {
                     out.extend(self.abort(now, straggler.task));
                 } else if aborted == 0 {
@@ -92,6 +96,7 @@ impl Scheduler {
         let entry = self.tasks.get(task);
         let class = entry.class;
         let holder = entry.state.child();
+        // `collect_candidates` identifies the child to skip by its `offering_since` value.
         let holder = holder.map(|child| self.children.get(child).offering_since);
         self.update_candidates(class);
         // Collect extra candidates, because foremen that report a full site are removed below.
@@ -104,7 +109,7 @@ impl Scheduler {
         self.candidates.len()
     }
 
-    /// Doubles the time that an attempt may run.
+    /// Doubles the time that an attempt may run, by moving it to the next group in `watched`.
     fn extend_limit(&mut self, class: u32, straggler: &Straggler) {
         let watched = &mut self.classes.get_mut(class).watched;
         let attempts = watched.get_mut(&straggler.doublings);
@@ -131,8 +136,7 @@ impl Scheduler {
         Some(Placement { key, child })
     }
 
-    /// Returns the scheduler's earliest deadline, for example when an attempt may become a
-    /// straggler, a quarantine ends, a drain begins or ends, or held slots are released.
+    /// Returns the earliest deadline among all of the scheduler's timers.
     pub fn deadline(&self) -> Option<Deadline> {
         let quarantine = self.quarantined.first().map(|(until, _)| Deadline {
             at: *until,
@@ -257,7 +261,8 @@ fn allowed_run_time(class: &Class, mean: Span, doublings: u32) -> Span {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Aborts {
     count: u32,
-    /// Identifies the child on which the first attempt was aborted, by its position in join order.
+    /// The `join_order` of the child on which the task was first aborted, which identifies that
+    /// child.
     first: Option<NonZeroU32>,
     /// Whether the task was aborted on more than one child, which means that the task itself is
     /// slow.

@@ -1,9 +1,10 @@
 //! Lets a child (worker or foreman) take a waiting task that suits it better than the task at the
 //! head of the queue.
 //!
-//! The head task's placement algorithm sets the criterion: cached files, preferred hosts, or a
-//! category that runs fast on the child. The head can be skipped only a limited number of times.
-//! Each queue holds one class of tasks with equal requirements.
+//! Each queue holds one class: a set of tasks with equal requirements. The class's placement
+//! algorithm decides what "better" means. For example, with `CachedFiles`, a worker that has
+//! `b.dat` skips a head task that reads `a.dat`, and takes a later task that reads `b.dat`. The
+//! head can be skipped only a limited number of times, so that it does not starve.
 
 use muster_proto::task::Algorithm;
 
@@ -35,8 +36,7 @@ impl Scheduler {
         }
     }
 
-    /// Returns a waiting task that suits `child` better than `first`, the next task in class
-    /// `number`.
+    /// Returns a waiting task that suits `child` better than the head of the class's queue.
     pub(super) fn better_suited(
         &mut self,
         number: u32,
@@ -69,8 +69,9 @@ impl Scheduler {
         Some(better)
     }
 
-    /// Returns a task whose largest input the child has. Falls back to a task from the group with
-    /// the highest ratio of waiting to leased tasks.
+    /// Returns a task whose largest input the child has. Otherwise picks from the file group with
+    /// the most waiting tasks per leased task. Returns `None` if the child is a worker that already
+    /// has the head task's largest input.
     fn task_with_files(&mut self, first: u32, child: u32) -> Option<u32> {
         let first_group = self.file_groups.key_of(first)?;
         let groups = &self.file_groups;
@@ -103,9 +104,9 @@ impl Scheduler {
         found.or_else(|| groups.least_served(first_group))?.first()
     }
 
-    /// Looks for a class with a smaller `measure` than class `number`, and returns the first task
-    /// of the best such class. Only the next few classes with the same person, priority and
-    /// algorithm are compared.
+    /// Scores the head task's class and the next few classes, where a lower score is better. If
+    /// another class wins, returns its first task. Only classes with the same submitter, priority
+    /// and algorithm are compared.
     fn first_of_better_class(
         &self,
         number: u32,
@@ -145,6 +146,7 @@ impl Scheduler {
             joined: entry.join_order,
             number: child,
         };
+        // `avoid` identifies a child that the task should not go to, by its `offering_since` value.
         avoid != Some(entry.offering_since)
             && self.could_run_task(task, child.number)
             && self.limit_of(class).is_none()

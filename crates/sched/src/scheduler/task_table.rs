@@ -31,10 +31,11 @@ pub(super) struct Task {
 pub(super) enum SchedulingState {
     /// The entry holds no task, and is on the free list.
     Free,
-    /// Waiting in its class's queue, which is sorted by `position`. `avoid` is the `offering_since`
-    /// value of a child that the task should avoid.
+    /// Waiting in its class's queue, which is sorted by `position`.
     Ready {
         position: u64,
+        /// A child that the task should not go to, identified by that child's `offering_since`
+        /// field.
         avoid: Option<NonZeroU32>,
     },
     /// Leased to a child that has not reported its start.
@@ -237,7 +238,7 @@ impl TaskTable {
         self.len
     }
 
-    /// Checks that the table finds every task and nothing else.
+    /// Checks that the hash table finds every task and nothing else.
     pub fn check(&self) {
         let mut len = 0;
         for (number, task) in self.tasks.iter().enumerate() {

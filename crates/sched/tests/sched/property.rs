@@ -1,7 +1,9 @@
 //! Applies random operations to the scheduler, and checks that no task is lost or placed twice, and
 //! that no worker is overcommitted.
 //!
-//! Every fourth child is a foreman, and the others are workers.
+//! The scheduler leases tasks to its children. Here, a child with `id % 4 == 3` is a foreman, and
+//! the others are workers. A class is a set of tasks with equal requirements. A shape is one
+//! worker's total resources.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +25,8 @@ fn random_operations_keep_the_invariants() {
     }
 }
 
-/// Without run times there is no prefetching, so all leases are running and must fit their worker.
+/// Prefetching sends tasks to a worker before a slot is free, and needs measured run times. Without
+/// run times, all of a worker's leased tasks must therefore fit on it at once.
 #[test]
 fn without_run_times_nothing_is_prefetched() {
     for seed in 100..160 {
@@ -52,17 +55,19 @@ fn equal_seeds_give_equal_placements() {
 #[derive(PartialEq)]
 enum Learning {
     Yes,
-    /// The scheduler learns no run times. No task completes or is adopted, and no worker shrinks,
-    /// so a worker has no reason to hold more leases than it can run.
+    /// No task completes, so the scheduler learns no run times. The test also skips the other two
+    /// ways to overfill a worker: shrinking the worker, and `adopt`.
     No,
 }
 
+/// The scheduler under test, and a simple model of what it should contain.
 struct World {
     sched: Scheduler,
     learning: Learning,
     random: u64,
     now: Time,
     classes: Vec<(ClassId, Resources)>,
+    /// Each child's workers, as `(shape, number of workers)`.
     shapes: BTreeMap<ChildId, Vec<(Resources, u32)>>,
     /// The tasks that should be queued, each with its index in `classes`.
     ready: BTreeMap<TaskKey, usize>,
@@ -72,6 +77,7 @@ struct World {
     placements: Vec<(TaskKey, ChildId)>,
 }
 
+/// Gives each task one of five input files, with sizes from 0 to 2 MiB.
 struct OneFileEach;
 
 impl TaskInputs for OneFileEach {
@@ -97,6 +103,7 @@ impl World {
             tasks_created: 0,
             placements: Vec::new(),
         };
+        // Create one class per placement algorithm. The class number `n` varies the other settings.
         for (n, (algorithm, _)) in Algorithm::ALL.into_iter().enumerate() {
             let mut resources = Resources::cores(1 + world.random_below(4) as u32);
             resources.memory_bytes = world.random_below(3);
@@ -266,6 +273,7 @@ impl World {
         }
     }
 
+    /// Tells the scheduler that a random child already holds a task, either a queued or a new one.
     fn adopt(&mut self) {
         let Some(child) = self.random_child() else {
             return;

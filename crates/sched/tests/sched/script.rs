@@ -1,6 +1,16 @@
 //! Runs the scheduler scripts in `tests/*.txt`. A script has one command per line, and `#` begins a
 //! comment. A command's expected output follows it, on lines that start with `->`. Unexpected and
-//! missing output both fail the test. The commands are:
+//! missing output both fail the test.
+//!
+//! For example, `child w cores=1` adds a worker, `task t1` queues a task, and `place` then prints
+//! `t1 -> w`.
+//!
+//! A child is a worker or foreman, and a shape is one worker's resources. Counted resources are
+//! named amounts, such as licences. The option `twice` allows a speculative copy of a slow task.
+//! `second lost` ends that copy, and `second first` ends the original attempt. `fault` ends an
+//! attempt with a host fault. `stranded` lists the queued tasks that no child can run.
+//!
+//! The commands are:
 //!
 //! ```text
 //! child NAME [foreman] [host=H] [site=S] SHAPE ...   joins and offers; SHAPE is cores=4[,memory=8][,gpus=1][*16]
@@ -48,7 +58,9 @@ fn run(path: &Path) {
     let text = fs::read_to_string(path).unwrap();
     let mut world = World::new();
     let mut output: Vec<String> = Vec::new();
+    // The line index and text of the command whose output is being checked.
     let mut last_command = (0, "");
+    // An extra `end` line makes the loop check the last command for unexpected output.
     let end = (text.lines().count(), "end");
     for (number, line) in text.lines().enumerate().chain([end]) {
         let line = line.split('#').next().unwrap().trim();
@@ -80,7 +92,7 @@ struct World {
     sched: Scheduler,
     now: Time,
     children: Vec<String>,
-    /// Names of tasks in order of first appearance, with their class.
+    /// Each task's name and class (its set of requirements). A task's id is its index plus one.
     tasks: Vec<(String, ClassId)>,
     inputs: Inputs,
 }

@@ -53,8 +53,11 @@ impl Comparison {
         escape_lines(&(self.table().plain() + &self.bottlenecks().plain()))
     }
 
-    /// Returns one line of JSON with the schema `muster.sim.compare/1`. For each metric, it has
-    /// every side's value and its ratio to the first side. Missing values are null.
+    /// Returns one line of JSON with the schema `muster.sim.compare/1`.
+    ///
+    /// The key `figures` lists the metrics. Each has every side's mean, half the width of its 95 %
+    /// confidence interval, and its ratio to the first side. Missing values are null. The key `set`
+    /// holds a side's `--set` overrides.
     pub fn json(&self) -> String {
         let field = |side: &Side, key: &str| side.report().get(key).cloned().unwrap_or_default();
         let sides = self.sides.iter().map(|side| {

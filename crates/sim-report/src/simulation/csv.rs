@@ -42,6 +42,7 @@ impl SweepTasks {
             let task_columns = example.lines().take(1).flat_map(|line| line.split(','));
             let mut names = Vec::from_iter(task_columns.chain(["seed"]).map(str::to_owned));
             for (key, _) in settings.clone() {
+                // A setting named like an existing column gets a prefix: `seed` becomes `set.seed`.
                 let is_taken = names.iter().any(|name| name == key);
                 names.push(if is_taken {
                     format!("set.{key}")
@@ -126,9 +127,10 @@ fn run_times(report: &RunReport) -> String {
     file([header(&["to_s", "count"])].into_iter().chain(rows))
 }
 
-/// Exports simulated results next to the values published for a real system ("claims"). The column
-/// `emerged` holds the simulated value. Lists the key results first, and then any other result that
-/// has a published value.
+/// Exports the main results, and every other result that has a published value.
+///
+/// A scenario can reproduce a real system whose results were published. Each entry of
+/// `report.claims` pairs one `published` value with the simulated value, which is called `emerged`.
 fn key_results(report: &RunReport) -> String {
     let mut names: Vec<&str> = tables::KEY_FIGURES.iter().map(|(name, _)| *name).collect();
     for claim in &report.claims {
@@ -169,6 +171,7 @@ mod tests {
             let found = files.iter().find(|(file_name, _)| *file_name == name);
             found.expect("a file of that name").1.as_str()
         };
+        // The fixture has a pool named `<b>condor</b>, "two"`, which tests the quoting.
         assert!(file("timeline.csv").starts_with(
             "at_s,running,received,assigned,workers sge,\"workers <b>condor</b>, \"\"two\"\"\"\r\n0,190,0,0,0,200\r\n"
         ), "{}", file("timeline.csv"));
@@ -178,9 +181,12 @@ mod tests {
         });
         assert_eq!(counts.sum::<u64>(), report.assigned);
         assert!(file("links.csv").contains("campus,\"<b>condor</b>, \"\"two\"\"\",300000,"));
+        // A 10 MB file went to 0 masters, 2 foremen and 5,000 workers: 50.02 GB in total.
         assert!(file("files.csv").contains("shared input 1\",10000000,0,2,5000,50020000000"));
+        // Columns: stage of the attempt, count, and the 50th, 90th and 99th percentile.
         assert!(file("latency.csv").contains("lease to start,283830,0.35,2,9.5\r\n"));
         assert!(file("run_times.csv").starts_with("to_s,count\r\n600,"));
+        // Columns: name, simulated value, published value, ratio.
         assert!(file("table.csv").contains("busy_cpu_days,10603,3000,3.534"));
         assert!(file("table.csv").contains("workers,5000,,\r\n"));
     }

@@ -121,6 +121,7 @@ pub fn run_times(report: &RunReport) -> Panels {
         bin_start_s = bar.to_s;
     }
     points.push((bin_start_s as f64 / unit_s, 0.0));
+    // `abort_lines` maps each task category to its fast-abort threshold in seconds.
     let thresholds = report.abort_lines.iter();
     let (drawn, off_chart): (Vec<_>, Vec<_>) =
         thresholds.partition(|(_, threshold_s)| **threshold_s <= DRAWN_THRESHOLD_MAX * longest_s);
@@ -306,8 +307,8 @@ pub fn files(report: &RunReport) -> Vec<(&'static str, Figure)> {
     files
 }
 
-/// Returns the scenario's events as chart marks. An unlabelled event gets the next letter, and
-/// events with the same time and label are merged.
+/// Converts the scenario's events (`report.marks`) to labelled marks on a chart's time axis. An
+/// unlabelled event gets the next letter, and events with the same time and label are merged.
 pub fn event_marks(report: &RunReport) -> Vec<EventMark> {
     let (unit_s, _) = amounts::time_unit(timeline_length_s(report));
     let mut marks: Vec<EventMark> = Vec::new();
@@ -434,6 +435,7 @@ mod tests {
     #[test]
     fn events_are_lettered_and_duplicates_merged() {
         let mut report = fixture::report();
+        // The fixture has three events. Add a fourth with the same time and label as the second.
         let mut same = report.marks[1].clone();
         same.what = "40 in the cloud".to_owned();
         report.marks.insert(2, same);
@@ -450,6 +452,8 @@ mod tests {
     #[test]
     fn limits_of_fast_abort_are_drawn_or_named() {
         let mut report = fixture::report();
+        // The fixture's category `md` has a threshold that fits on the chart. Add a category whose
+        // threshold of 1e6 s (11.6 days) does not fit.
         report.abort_lines.insert("rare".to_owned(), 1e6);
         let figure = run_times(&report);
         let marks: Vec<&str> = figure

@@ -7,7 +7,8 @@ use muster_sim::run::{
     MastersLoad, MeanAndDeviation, PublishedFigure, RunReport, Scaling, TimelinePoint,
 };
 
-/// Returns the report. Three attempts have no outcome.
+/// Returns a made-up report of a 30-day run. Its 283,830 attempts (`assigned`) are the sum of the
+/// 122,141 successes (`received`) and all `losses`.
 pub fn report() -> RunReport {
     let core_days = CoreDays {
         busy: 10_603.0,
@@ -20,6 +21,7 @@ pub fn report() -> RunReport {
         about: "A sample & no more. It stands for a month.\n\nIts <numbers> are made up."
             .to_owned(),
         seed: 7,
+        // The `--set` overrides.
         set: vec!["fast_abort=2".to_owned()],
         submitted: 130_000,
         assigned: 283_830,
@@ -35,6 +37,7 @@ pub fn report() -> RunReport {
             ("evicted", 161_000),
             ("fast_abort", 600),
             ("failed", 86),
+            // Attempts that had not ended when the run stopped.
             ("open", 3),
         ]),
         core_days,
@@ -51,6 +54,7 @@ pub fn report() -> RunReport {
         is_complete: false,
         ended_pools: BTreeMap::new(),
         links: links(),
+        // The masters are the top of the hierarchy.
         top: MastersLoad {
             messages: 900_000,
             bytes: 40_000_000_000,
@@ -66,6 +70,7 @@ pub fn report() -> RunReport {
         marks: marks(),
         tasks: Vec::new(),
         run_times: (1..=40).map(bar).collect(),
+        // Attempts in the task category `md` are aborted as too slow after 15,000 s.
         abort_lines: BTreeMap::from([("md".to_owned(), 15_000.0)]),
         claims: claims(),
         events: 3_000_000,
@@ -86,6 +91,7 @@ fn scaling() -> Scaling {
     }
 }
 
+/// `upper` is the end of a link that is nearer to the master, and "down" leads away from it.
 fn links() -> Vec<LinkReport> {
     let link = |upper: &str, lower: &str, files_down| LinkReport {
         upper: upper.to_owned(),
@@ -143,6 +149,7 @@ fn latency() -> Vec<Latency> {
     ]
 }
 
+/// Returns a point every 12 hours. The formulas only serve to make the values vary.
 fn timeline() -> Vec<TimelinePoint> {
     let point = |n: u64| TimelinePoint {
         at_s: n * 12 * 3600,
@@ -154,6 +161,7 @@ fn timeline() -> Vec<TimelinePoint> {
     (0..=60).map(point).collect()
 }
 
+/// Returns the events that are marked on the charts' time axis.
 fn marks() -> Vec<Mark> {
     let mark = |at_s, label: &str, what: &str| Mark {
         at_s,
@@ -167,6 +175,7 @@ fn marks() -> Vec<Mark> {
     ]
 }
 
+/// Returns bin `n` of the run time histogram. Each bin is 10 minutes wide.
 fn bar(n: u64) -> Bar {
     Bar {
         to_s: n * 600,
@@ -174,6 +183,7 @@ fn bar(n: u64) -> Bar {
     }
 }
 
+/// Returns values published for a real system, each with the simulated value (`emerged`).
 fn claims() -> Vec<PublishedFigure> {
     let claim = |name: &str, published, emerged| PublishedFigure {
         name: name.to_owned(),

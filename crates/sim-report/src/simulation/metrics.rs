@@ -127,7 +127,8 @@ impl Metric {
     /// Returns whether the means of `runs` and `base` differ significantly, or `None` if there are
     /// too few runs to tell.
     ///
-    /// Runs with the same seed share their random numbers, so a paired test is used where possible.
+    /// Runs with the same seed share their random numbers, so the test uses the differences between
+    /// such pairs of runs. With fewer than two pairs, it compares the two means instead.
     pub fn differs(&self, runs: &[Value], base: &[Value]) -> Option<bool> {
         if self.is_lower_bound(runs) || self.is_lower_bound(base) {
             return None;
@@ -302,7 +303,8 @@ fn hops(reports: &[Value]) -> Vec<Metric> {
     metrics.collect()
 }
 
-/// Resolves a JSON pointer. Array elements are selected by their `hop` field instead of by index.
+/// Resolves a JSON pointer, but selects array elements by their `hop` field instead of by index.
+/// For example, `/latency/lease to start/p50_s` reads the entry whose `hop` is "lease to start".
 fn resolve_pointer<'a>(report: &'a Value, pointer: &str) -> Option<&'a Value> {
     let mut steps = pointer.split('/').skip(1).map(unescape_key);
     steps.try_fold(report, |node, step| match node {
@@ -349,6 +351,7 @@ mod tests {
             .find(|metric| metric.name() == "latency.a to b.p50_s");
         let hop = hop.expect("a hop is listed even if only one report has it");
         assert_eq!([hop.value(&old), hop.value(&hops)], [None, Some(2.0)]);
+        // A cause that is absent from `losses` counts as 0. Without `losses`, it is unknown.
         let with_slash = metrics.iter().find(|metric| metric.name() == "losses.a/b");
         let with_slash = with_slash.expect("a loss cause with a slash in its name is listed");
         assert_eq!(
@@ -371,7 +374,9 @@ mod tests {
             )
         };
         let (base, better) = (runs(0, [100.0, 200.0, 300.0]), [95.0, 194.0, 295.0]);
+        // With the same seeds, every run is about 5 s faster, which is significant.
         assert_eq!(makespan().differs(&runs(0, better), &base), Some(true));
+        // Seeds 3 to 5 form no pairs with `base`, and 5 s is lost in the spread between runs.
         assert_eq!(makespan().differs(&runs(3, better), &base), Some(false));
         assert_eq!(
             makespan().differs(&runs(0, [95.0, 204.0, 299.0]), &base),

@@ -76,7 +76,8 @@ fn headline_numbers(report: &RunReport) -> Markup {
     ])
 }
 
-/// Checks that every task succeeded, and that the counts of attempts in `ledger` add up.
+/// Checks that every task succeeded, and that no attempt is unaccounted for. `ledger` breaks the
+/// attempts down into successful, lost and still open, which must add up to the total.
 fn checks(report: &RunReport, ledger: &Ledger) -> Vec<(CheckResult, String)> {
     let complete = match report.is_complete {
         true if report.failed == 0 => CheckResult::Ok,

@@ -33,7 +33,7 @@ pub struct Sweep {
 
 /// The swept parameter that plots use as their x axis.
 struct SweepAxis {
-    /// An index into `Sweep::keys`.
+    /// An index into `Sweep::swept_keys`.
     key: usize,
     title: String,
     /// The x value of each setting.
@@ -148,7 +148,7 @@ impl Sweep {
         };
         let (unit_s, unit) = self.makespan_unit();
         let [throughput, speedup, efficiency, master, foreman, worker] = metrics::scaling_metrics();
-        // Each entry has the plot's name, its metric, its y title, and the size of the y unit.
+        // Each entry is `(name, metric, y title, divisor)`. A divisor of 0.01 gives percent.
         let plots = [
             (
                 "sweep",
@@ -181,6 +181,7 @@ impl Sweep {
             .into()
     }
 
+    /// Iterates over `(setting, its reports as JSON, its reports)`.
     fn rows(&self) -> impl Iterator<Item = (&[Override], &[Value], &[RunReport])> {
         let zipped = self
             .settings
@@ -190,6 +191,7 @@ impl Sweep {
         zipped.map(|((setting, values), reports)| (&**setting, &**values, &**reports))
     }
 
+    /// Returns a setting's value for each of the `swept_keys`.
     fn swept_values(&self, setting: &[Override]) -> impl Iterator<Item = String> {
         let cells = self.swept_keys.iter().map(|key| {
             let found = setting.iter().rfind(|(name, _)| name == key);
@@ -256,7 +258,8 @@ impl Sweep {
                 },
             ))
         });
-        // A candidate is `(distinct values, axis)`. The last maximum wins, hence `rev` above.
+        // A candidate is `(number of distinct values, axis)`. On a tie, `max_by_key` returns the
+        // last candidate, which is the first key because the keys are reversed above.
         axes.max_by_key(|candidate| candidate.0)
             .map(|candidate| candidate.1)
     }
@@ -369,8 +372,9 @@ fn varying_keys(settings: &[Vec<Override>]) -> Vec<String> {
     keys
 }
 
-/// Converts values to a common unit, and returns the unit and the numbers. Keeps the written unit
-/// if all values share it. Otherwise tries durations, sizes and rates, in that order.
+/// Converts values to a common unit, and returns the unit and the numbers. For example, `20ms` and
+/// `50ms` stay in ms, while `20ms` and `4s` become 0.02 and 4 s. Mixed sizes become MB, and mixed
+/// rates become Mbit/s.
 fn parse_axis(values: &[String]) -> Option<(String, Vec<f64>)> {
     let in_unit = |unit: &str, parse: &dyn Fn(&str) -> Option<f64>| {
         let numbers = values
@@ -396,6 +400,7 @@ fn parse_axis(values: &[String]) -> Option<(String, Vec<f64>)> {
     })
     .or_else(|| {
         in_unit("Mbit/s", &|text| {
+            // A `Rate` is in bytes per second, and 125,000 bytes are one megabit.
             Some(text.parse::<Rate>().ok()?.0 as f64 / 125_000.0)
         })
     })
@@ -418,6 +423,8 @@ mod tests {
     use super::super::fixture;
     use super::*;
 
+    /// Builds a sweep from `(fast_abort, latency)` values. The runs take 30 days, 60 days, and so
+    /// on. The first run is incomplete.
     fn sweep(values: &[(&str, &str)]) -> Sweep {
         let settings = values.iter().map(|(abort, latency)| {
             let change = |key: &str, value: &str| (key.to_owned(), value.to_owned());
@@ -479,6 +486,7 @@ sample by fast_abort, seed 7, latency=20ms; after the bytes, losses by cause
             "{svg}"
         );
 
+        // Values that are not numbers give a bar chart.
         let bars = sweep(&[("1", "files"), ("1", "time")]).figures();
         assert!(bars[0].1.svg_file().contains("goodput 83.5 %"));
     }

@@ -1,7 +1,8 @@
 //! The tables of one simulated run, shared by the text, HTML and CSV reports.
 //!
-//! A "claim" pairs a value that was published for a real system (`published`) with the simulated
-//! value (`emerged`).
+//! A scenario can reproduce a real system whose results were published. Each entry of
+//! `report.claims` then pairs one `published` value with the simulated value, which is called
+//! `emerged`.
 
 use muster_sim::run::{LinkReport, RunReport};
 
@@ -10,9 +11,9 @@ use muster_report::table::Table;
 
 /// Returns the display label for a loss cause.
 ///
-/// In a real run, the cause `no_directory` covers every task that a site cannot serve. Simulated
-/// tasks need no directories, so in a simulation this cause always means that no worker had enough
-/// time left.
+/// The cause `no_directory` is shown as "no time left". Despite its name, this cause is recorded
+/// whenever a site cannot run a task. In a simulation, that happens only when every worker would
+/// exit before the task could finish.
 pub(super) fn loss_label(cause: &str) -> String {
     cause
         .replace("no_directory", "no_time_left")
@@ -52,7 +53,7 @@ pub fn key_figures(report: &RunReport) -> Table {
     table
 }
 
-/// Returns the label of a figure from its name.
+/// Turns a result's name into a label. For example, `makespan_s` becomes "makespan (s)".
 fn label_from_name(name: &str) -> String {
     match name.strip_suffix("_s") {
         Some(name) => format!("{} (s)", name.replace('_', " ")),
@@ -89,7 +90,8 @@ pub const KEY_FIGURES: [(&str, &str); 7] = [
 /// All attempts by outcome. The parts add up to the attempts assigned.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ledger {
-    /// Results, losses by cause, and attempts without an outcome: label and count.
+    /// A `(label, count)` for the successful attempts, for each cause of loss, and for the attempts
+    /// that were still open.
     pub parts: Vec<(String, u64)>,
     /// The sum of the parts minus the attempts assigned. A non-zero value indicates a simulator
     /// bug.
@@ -200,7 +202,7 @@ pub fn groups(report: &RunReport) -> Table {
     table
 }
 
-/// Messages and bytes that crossed links, in both directions.
+/// Messages and bytes that crossed links. "Down" is the direction away from the master.
 pub fn links(report: &RunReport) -> Table {
     let columns = [
         "link",
@@ -382,6 +384,7 @@ mod tests {
     #[test]
     fn unbalanced_ledger_is_flagged() {
         let mut report = fixture::report();
+        // Drop the fixture's 3 open attempts.
         report.losses.remove("open");
         let missing = ledger(&report);
         assert_eq!(missing.excess, -3);

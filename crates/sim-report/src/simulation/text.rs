@@ -63,6 +63,7 @@ pub fn completion(report: &RunReport) -> String {
     if report.failed > 0 {
         text += &format!(", and {} had failed", amounts::count(report.failed));
     }
+    // Name each worker pool that ran out of workers, and when, as a likely cause.
     for (pool, ended_s) in &report.ended_pools {
         let ended = amounts::seconds(*ended_s);
         text += &format!(

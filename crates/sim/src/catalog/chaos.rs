@@ -1,7 +1,9 @@
-//! Chaos tests for the catalog. A seed determines the replicas, clients, operator actions and
-//! faults. After all faults have ended, the catalog must recover.
+//! Chaos tests for the catalog, a Raft-replicated directory. A seed determines the replicas,
+//! clients, operator actions and faults. After all faults have ended ("healing"), the catalog must
+//! recover.
 //!
-//! A test can target a mutant: a deliberately injected bug that the checks must detect.
+//! To test the checks themselves, a run can target a mutant: a deliberate bug in the catalog. The
+//! run then uses only the faults that can expose that bug.
 
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -21,7 +23,7 @@ use super::world::{CatalogWorld, ReplicaHost, identity};
 use crate::chaos::FailedSeed;
 use muster_proto::rng::Rng;
 
-/// The pseudo client ID whose wake-ups inject the next fault.
+/// Faults are scheduled as wake-ups of a client with this ID. No such client exists.
 const FAULTS_ID: u64 = 2_000;
 const SECOND: u64 = 1_000_000;
 
@@ -53,7 +55,7 @@ pub struct CatalogChaosReport {
 pub enum FaultMode {
     /// The mutant is active, and the test should detect it.
     Injected,
-    /// The mutant is inactive; only the faults that would expose it are injected.
+    /// A control run with the same faults but without the mutant, which should pass.
     NotInjected,
 }
 
@@ -91,8 +93,8 @@ impl ChaosRun {
         }
         world.geography = Geography::draw(seed, host_count, target, mutant);
         if world.geography.distance_us > 0 {
-            // Compact less often on slow links. A learner could never catch up if the log were
-            // compacted more than once per round trip.
+            // Compact less often on slow links. A joining replica could never catch up if the log
+            // were compacted more than once per round trip.
             world.compact_entries = world.compact_entries.max(200);
         }
         world.start_all();
@@ -177,6 +179,7 @@ impl ChaosRun {
         Ok(())
     }
 
+    /// Fails with `message` and every replica's Raft status, unless `condition` holds.
     fn require(&self, condition: bool, message: &str) -> Result<(), String> {
         condition.then_some(()).ok_or_else(|| {
             let short_ids = |nodes: &[NodeId]| {
@@ -248,8 +251,9 @@ impl ChaosRun {
         } else {
             host
         };
-        // Choose only among faults that can expose the target mutant. The numbers select an arm of
-        // the `match` below.
+        // Choose only among faults that can expose the target mutant: 0-2 crash, 3-4 pause, 5-7
+        // partition, 8 lose a disk, 9 replace a replica, 10 kill a majority, 11 change the network
+        // and disk conditions.
         let kinds: &[u64] = match self.target {
             CatalogMutant::None => &[0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11],
             CatalogMutant::LeaseRead | CatalogMutant::ReferToLeader => &[3, 5],
@@ -318,6 +322,7 @@ impl ChaosRun {
         }
     }
 
+    /// Whether no replacement is pending, and the current membership is stored on disk.
     fn is_membership_safe(&self) -> bool {
         self.operator.host_to_replace.is_none() && self.operator.is_membership_durable(&self.world)
     }
@@ -372,6 +377,8 @@ impl ChaosRun {
             ));
         }
         self.clients.check_histories()?;
+        // Unless a disk was lost, calls must return within 6.5 s (scaled for distance) once the
+        // faults have ended.
         let slowest_call_ms = self.clients.slowest_call_us / 1_000;
         self.require(
             self.report.wipes > 0

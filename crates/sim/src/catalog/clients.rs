@@ -44,7 +44,9 @@ pub struct Clients {
 
 struct Client {
     peer: Peer,
+    /// The client's session at the catalog, which it opens before its first call.
     session: Option<u64>,
+    /// Numbers the session's writes. A retry reuses the number, so the write is applied only once.
     seq: u64,
     pending: Option<PendingCall>,
     request: Option<RequestId>,
@@ -150,8 +152,9 @@ impl Clients {
         }
         let index = client_id as usize;
         let client = &mut self.clients[index];
-        // Normally any wake-up abandons the pending request. With distant hosts, wake-ups come
-        // faster than responses, so the client waits for its deadline.
+        // A wake-up normally abandons the unanswered request and retries. Timers of earlier
+        // requests also cause wake-ups, so with distant hosts a request would be abandoned before
+        // its response could arrive. In that case, wait for the request's own deadline.
         if world.geography.distance_us > 0
             && client.request.is_some()
             && world.now < client.deadline
@@ -190,6 +193,7 @@ impl Clients {
         self.last_value += 1;
         let client = &mut self.clients[client_index];
         let rng = &mut client.rng;
+        // 30 % of writes are conditional: the key must have this version, where 0 means absent.
         let expect = rng.permille(300).then(|| rng.below(4));
         let operation = match rng.below(10) {
             0..=4 => Operation::Get,
@@ -205,6 +209,7 @@ impl Clients {
         let key = rng.below(self.key_count);
         let calls = self.history.entry(key).or_default();
         let index = calls.len();
+        // The history uses the number of simulated events as its clock.
         let (begun, ended) = (world.event_count, None);
         calls.push(Call {
             operation,
@@ -432,6 +437,7 @@ fn to_call_result(response: &Response) -> CallResult {
     }
 }
 
+/// Decodes a setting into `(value, version)`. The value is stored in little-endian order.
 fn register_state(named: &NamedItem) -> RegisterState {
     let Value::Setting(bytes) = &named.item.value else {
         panic!("expected a setting, found {named:?}");

@@ -21,10 +21,15 @@ pub struct Geography {
 }
 
 impl Geography {
-    /// Generates a random geography that can expose the bug `target`. `mutant` is the bug that is
-    /// actually injected: `target`, or `CatalogMutant::None` in a control run.
+    /// Generates a random geography.
+    ///
+    /// Some tests check that a deliberate bug is detected. `target` names that bug, and gets a
+    /// fixed geography that can expose it. `mutant` equals `target` if the bug is switched on, and
+    /// is `CatalogMutant::None` if it is off.
     pub fn draw(seed: u64, hosts: usize, target: CatalogMutant, mutant: CatalogMutant) -> Self {
         let mut rng = Rng::new(seed ^ 0x6e0_6a9);
+        // With this bug, replicas redirect clients to the leader instead of forwarding requests.
+        // That fails only if a firewall blocks the leader.
         if target == CatalogMutant::ReferToLeader {
             return Self {
                 has_firewalls: true,
@@ -50,7 +55,7 @@ impl Geography {
         if from == to { 0 } else { self.distance_us }
     }
 
-    /// Returns the factor by which timeouts are scaled to allow for the distance.
+    /// Returns the factor by which timeouts are scaled: 1, plus 1 for every 90 ms of distance.
     pub fn timeout_factor(&self) -> u64 {
         1 + self.distance_us / 90_000
     }

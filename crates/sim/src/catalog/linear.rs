@@ -6,7 +6,7 @@
 
 use std::collections::HashSet;
 
-/// The state of a key: value and version.
+/// The state of a key: `(value, version)`, or `None` if the key is absent.
 pub type RegisterState = Option<(u64, u64)>;
 
 /// An operation on a key.
@@ -36,7 +36,7 @@ pub enum CallResult {
     Done(u64),
     /// There was nothing to remove.
     Absent,
-    /// The version was not the expected one.
+    /// The version was not the expected one. Holds the actual version.
     Mismatch(u64),
 }
 
@@ -156,7 +156,9 @@ impl<'a> Search<'a> {
                 // order is valid.
                 return true;
             }
-            // This call returned before it could be linearized, so backtrack.
+            // We reached the return of a call that is not in the order yet. No call that starts
+            // after this return may come before it, so there is nothing left to try. Undo the last
+            // choice.
             let Some((index, before)) = stack.pop() else {
                 return false;
             };
@@ -195,6 +197,7 @@ mod tests {
         }
     }
 
+    /// Writes the value 7. On an empty key, this gives the state `(7, 1)`: value 7 at version 1.
     const PUT_7: Operation = Operation::Put {
         value: 7,
         expect: None,
@@ -246,12 +249,14 @@ mod tests {
     #[test]
     fn command_applied_twice_is_detected() {
         let put = call(PUT_7, 1, 2, CallResult::Done(1));
+        // One write cannot produce version 2.
         let twice = call(Operation::Get, 3, 4, CallResult::Got(Some((7, 2))));
         assert!(!is_linearizable(&[put, twice]));
         let swap = Operation::Put {
             value: 8,
             expect: Some(1),
         };
+        // The key is at version 1, so a write that expects version 1 must not be rejected.
         let lost = call(swap, 3, 4, CallResult::Mismatch(1));
         assert!(!is_linearizable(&[put, lost]));
     }

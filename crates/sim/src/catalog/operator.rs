@@ -1,4 +1,7 @@
 //! The operator of the simulated catalog: adds and promotes new replicas, and replaces lost ones.
+//!
+//! As usual in Raft, a new replica joins as a learner, which does not vote, and is then promoted to
+//! a voter. While the set of voters is changing, `outgoing` lists the old voters.
 
 use std::collections::BTreeSet;
 
@@ -47,7 +50,7 @@ impl CatalogOperator {
         }
     }
 
-    /// Requests the next membership change.
+    /// Requests the next membership change, if one is needed. Runs every 200 ms.
     pub fn wake(&mut self, world: &mut CatalogWorld) {
         world.schedule(
             world.now + 200_000,
@@ -140,7 +143,8 @@ impl CatalogOperator {
         if !outgoing.is_empty() {
             return None;
         }
-        // A host gets a new node id when its disk is wiped. A member whose id no host has is lost.
+        // A host gets a new node ID when its disk is wiped. Its old ID stays in the membership as a
+        // "lost" member, which must be removed or replaced.
         let current_ids: BTreeSet<NodeId> = world.hosts.iter().map(|host| host.node_id).collect();
         let find_lost_member = |nodes: &[NodeId]| {
             nodes
@@ -163,6 +167,7 @@ impl CatalogOperator {
         match (old, new) {
             (Some(old), Some(new)) => Some(MembershipChange::Replace { old, new }),
             (None, Some(new)) => Some(MembershipChange::Promote(new)),
+            // Wait for a learner that can replace the lost voter.
             (Some(_), None) => None,
             (None, None) => {
                 let to_remove = self.host_to_replace.map(|host| world.hosts[host].node_id);

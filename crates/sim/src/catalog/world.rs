@@ -3,6 +3,9 @@
 //!
 //! The simulation checks that each Raft term has at most one leader, and that replicas have the
 //! same state at the same log position.
+//!
+//! Branches on `self.mutant` inject deliberate bugs, to verify that the tests detect them. Plain
+//! `u64` times are in microseconds, and an `Lsn` is the sequence number of a journal record.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,6 +38,7 @@ pub struct ReplicaHost {
     pub paused_until: u64,
     /// Whether the host bootstraps the catalog instead of joining it.
     pub is_founder: bool,
+    /// The encoded journal records, including records that are not synced yet.
     records: Vec<Vec<u8>>,
     /// The sequence number of `records[0]`.
     first_record: u64,
@@ -299,6 +303,7 @@ impl CatalogWorld {
                 other_host,
             } => {
                 if self.hosts[host].boot == boot
+                    // The kill added 1 to `boot`. More than 1 means that the other host is back.
                     && self.hosts[other_host].boot == other_boot + 1
                     && self.hosts[host].linked_hosts.remove(&other_host)
                 {
@@ -451,6 +456,7 @@ impl CatalogWorld {
         let host = &mut self.hosts[host_index];
         host.records.clear();
         (host.first_record, host.last_durable_record) = (1, 0);
+        // Two injected bugs: the wiped host bootstraps a second catalog, or keeps its old node ID.
         host.is_founder = self.mutant == CatalogMutant::FoundAfterWipe;
         if self.mutant != CatalogMutant::VoteAfterWipe {
             host.node_id = NodeId(self.rng.next() | 1);
@@ -543,6 +549,7 @@ impl CatalogWorld {
                         );
                     }
                 }
+                // A removed replica comes back after 2 s with an empty disk, and can rejoin.
                 ReplicaOutput::Halt(HaltReason::Removed) => {
                     return self.lose_disk(host_index, 2_000_000);
                 }
@@ -552,6 +559,7 @@ impl CatalogWorld {
             }
         }
         self.schedule_sync(host_index);
+        // Injected bug: tell the replica that its unsynced records are durable.
         if self.mutant == CatalogMutant::AckBeforeSync
             && self.hosts[host_index].last_record() > self.hosts[host_index].last_durable_record
         {
@@ -575,6 +583,7 @@ impl CatalogWorld {
         host.is_syncing = true;
         let (boot, lsn) = (host.boot, Lsn(host.last_record()));
         let (low, high) = self.conditions.sync_ms;
+        // A sync takes between 0.3 * `low` and `high` ms, and 1 % of syncs stall for 150 ms more.
         let stall_us = if self.rng.permille(10) { 150_000 } else { 0 };
         let at = self.now + self.rng.between(low * 300, high * 1_000) + stall_us;
         self.schedule(
@@ -617,6 +626,7 @@ impl CatalogWorld {
             return;
         };
         let mut records = node.journal_records();
+        // Injected bug: snapshots contain the initial membership instead of the current one.
         if self.mutant == CatalogMutant::ForgetMembership {
             for record in &mut records {
                 if let CatalogRecord::LogUpdated(update) = record
@@ -669,6 +679,7 @@ impl CatalogWorld {
         let copies = 1 + u64::from(self.rng.permille(self.conditions.duplicate_permille));
         let from_id = self.hosts[from].node_id;
         for _ in 0..copies {
+            // The latency lies between 0.3 * `low` and `high` ms.
             let (low, high) = self.conditions.latency_ms;
             let at = self.now + self.rng.between(low * 300, high * 1_000);
             let at = at + self.geography.delay_us(from, host);

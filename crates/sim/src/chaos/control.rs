@@ -1,5 +1,5 @@
-//! Adds task updates (holds, releases and priority changes) and core time accounting to a generated
-//! chaos world.
+//! Makes the simulated users of a chaos test update their tasks: put them on hold so that they do
+//! not start, release them again, and change their priority.
 
 use muster_proto::rng::Rng;
 use muster_proto::task::TaskChanges;
@@ -13,6 +13,7 @@ use crate::user::UserAction;
 /// Adds random holds, releases and priority changes to each user's script. None of them may affect
 /// a task's result.
 pub(super) fn add_updates(rng: &mut Rng, world: &mut GeneratedWorld) {
+    // Also enable the accounting of core time.
     world.config.has_ledgers = true;
     let duration = world.fault_plan.duration;
     for actor in &mut world.actors {
@@ -23,6 +24,7 @@ pub(super) fn add_updates(rng: &mut Rng, world: &mut GeneratedWorld) {
             let first = rng.between(1, 30);
             let request = UpdateTasks {
                 ranges: vec![(TaskId(first), TaskId(first + rng.below(200)))],
+                // Leave the tasks as they are, hold them, or release them.
                 hold: *rng.pick(&[None, Some(true), Some(false)]),
                 changes: TaskChanges {
                     priority: *rng.pick(&[None, Some(-1), Some(0), Some(3)]),

@@ -24,13 +24,13 @@ pub struct FaultInjector {
     planned_cuts: BTreeSet<(Time, LinkCut)>,
 }
 
-/// A temporary partition of one link. `directions` is 0 for parent to child only, 1 for child to
-/// parent only, and any other value for both.
+/// A temporary partition of one link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct LinkCut {
     child: ActorId,
     parent: ActorId,
     heals_at: Time,
+    /// 0 cuts parent to child, 1 cuts child to parent, and 2 or more cuts both directions.
     directions: u64,
 }
 
@@ -190,9 +190,8 @@ impl FaultInjector {
         let siblings: Vec<(ActorId, ActorId)> = siblings.take(SIBLINGS_MAX).collect();
         if !siblings.is_empty() {
             let (one, other) = *self.rng.pick(&siblings);
-            // Never copy the name of the world's last worker, because generated tasks may refuse to
-            // run on a worker of that name. Such tasks would then also refuse the renamed worker,
-            // and might have no worker left.
+            // Do nothing if `other` is the world's last worker. Some generated tasks exclude that
+            // worker by name. If `one` took the same name, those tasks might have no worker left.
             let is_later_worker =
                 |actor: ActorId| actor > other && world.identity(actor).role == Role::Worker;
             if world.actors().any(is_later_worker) {
@@ -211,11 +210,14 @@ impl FaultInjector {
         (child, *self.rng.pick(world.parents(child)))
     }
 
-    /// Provokes two concurrent attempts of one task. Disconnects a worker that runs a long attempt,
-    /// or that worker's foreman, for slightly longer than the default grace period. The task is
-    /// then started elsewhere, and the first attempt is still running when the link returns.
+    /// Provokes two concurrent attempts of one task.
+    ///
+    /// Cuts off a worker that runs a long attempt, or that worker's foreman, in both directions.
+    /// The cut lasts slightly longer than the parent waits for a reconnect, so the parent starts
+    /// the task elsewhere. The first attempt is still running when the link returns.
     fn cut_long_run<O: Observer>(&mut self, world: &mut World<RoleMachine, O>) {
         let (now, duration) = (world.now(), Span::millis(self.rng.between(19_000, 26_000)));
+        // The attempt must outlast both the cut and the time to reconnect.
         let is_long = |run: &SimulatedRun| {
             run.started + run_result(run).measured.wall > now + duration + REDIAL_MAX
         };
@@ -252,6 +254,7 @@ impl FaultInjector {
         let duration_ranges_ms = [(50, 2_000), (2_000, 18_000), (15_000, 70_000)];
         let (short, long) = *self.rng.pick(&duration_ranges_ms);
         let heals_at = world.now() + Span::millis(self.rng.between(short, long));
+        // The values 2 and 3 both mean both directions, so half of all cuts are two-way.
         let directions = self.rng.below(4);
         let cut = LinkCut {
             child,
@@ -281,8 +284,8 @@ impl FaultInjector {
         }
     }
 
-    /// Pauses a master, or cuts the link between the master and one of its sites. Other faults
-    /// continue meanwhile.
+    /// Pauses a master, or cuts the link to one of its sites in both directions, for 1 to 10
+    /// minutes. Other faults continue meanwhile.
     fn disconnect_site_from_master<O: Observer>(&mut self, world: &mut World<RoleMachine, O>) {
         let (child, parent) = self.pick_link(world);
         if (world.identity(child).role, world.identity(parent).role)

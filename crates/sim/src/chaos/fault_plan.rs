@@ -27,7 +27,7 @@ pub enum FaultKind {
     Pause,
     /// A master is suspended, or a site is cut off from it, for many minutes.
     LongAbsence,
-    /// A frame from a master of an earlier epoch is delivered again.
+    /// A frame that a master sent before it was restarted or replaced is delivered again.
     StaleFrame,
     /// Contents in a foreman's store are corrupted.
     CorruptContent,
@@ -70,7 +70,7 @@ impl FaultKind {
     ];
 }
 
-/// The faults that a profile allows.
+/// The faults that a profile (a named configuration of chaos tests) allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AllowedFaults {
     /// The kinds that may be injected.
@@ -138,7 +138,8 @@ pub struct FaultPlan {
     pub clock_drift_permille: u64,
     /// Workers of a site fetch files of at least this size from each other.
     pub peer_transfer_bytes_min: u64,
-    /// The disk size of foremen and workers, if it is limited.
+    /// The disk size of foremen and workers, if it is limited. A disk always holds at least one
+    /// task's files, even if this is 0.
     pub cache_disk_bytes: Option<u64>,
 }
 
@@ -203,9 +204,9 @@ fn choose_faults(rng: &mut Rng, allowed_kinds: &[FaultKind]) -> Vec<(FaultKind, 
     if chosen.is_empty() && !allowed_kinds.is_empty() {
         chosen.push(*rng.pick(allowed_kinds));
     }
-    // Don't combine duplicate names with faults that make a process unreachable. An unreachable
-    // worker would be replaced by the other worker of the same name, and both would run the same
-    // tasks.
+    // Keep either `SharedName` or the faults that make a process unreachable, never both. Suppose
+    // that two workers are named `w1`, and the first becomes unreachable. Its parent would accept
+    // the second in its place, and both would run the same tasks.
     if chosen.contains(&FaultKind::SharedName) && (chosen.len() == 1 || rng.permille(300)) {
         chosen.retain(|kind| !FaultKind::SILENCING.contains(kind));
     } else {
