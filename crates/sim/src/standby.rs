@@ -1,12 +1,14 @@
-//! Chaos tests for master failover, with a primary, its standbys and the catalog. They check
-//! guarantee M15: while a standby is in sync, every acknowledged record survives the loss of one
-//! master's disk.
+//! Chaos tests for master failover. The active master (the primary) replicates its journal and
+//! files to a standby, whose copy is called a mirror. The catalog service records which master is
+//! the primary, and whether its standby is in sync.
 //!
-//! Three hosts run the real state machines and replication backlog from `muster-standby`, and the
-//! catalog uses the real directory code. The master is a simplified model that appends journal
-//! records, each of which references or releases a file. The primary's state machine decides when a
-//! record may be acknowledged. The `host` and `mirror` modules imitate the daemon's IO drivers. A
-//! mirror is a standby's copy of the primary's journal and files.
+//! The tests check guarantee M15: while a standby is in sync, every acknowledged record survives
+//! the loss of one master's disk.
+//!
+//! Three simulated hosts run the real replication state machines from `muster-standby`, which
+//! decide when a record may be acknowledged. The catalog also runs real code. The rest is
+//! simplified: the master only appends journal records that reference or release a file, and the
+//! `host` and `mirror` modules imitate the daemon's IO.
 
 mod disk;
 mod faults;
@@ -22,7 +24,7 @@ use crate::chaos::{ChaosReport, FailedSeed};
 use faults::FaultPlan;
 use world::World;
 
-/// A bug that is deliberately injected into a driver, to verify that a checker detects it.
+/// A bug that is deliberately injected into a simulated host, to verify that a checker detects it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StandbyMutant {
     /// The primary acknowledges records that are only on its own disk.
@@ -33,7 +35,8 @@ pub enum StandbyMutant {
     AloneWithoutCatalog,
     /// A record is sent before its file.
     RecordBeforeFile,
-    /// A primary with a standby restarts without asking the catalog.
+    /// A primary with a standby restarts without asking the catalog whether the standby has taken
+    /// over.
     RestartWithoutCatalog,
 }
 

@@ -1,8 +1,10 @@
 //! The simulated behaviour of a scenario's tasks: run time, failures and outputs.
 //!
-//! A run is one execution of a task on a worker. A job list describes tasks one by one, with their
-//! run times and files. A simulated task has the command line `program MODEL` or `program MODEL
-//! JOB`, where `MODEL` is the index of its task model and `JOB` is its position in a job list.
+//! Simulated workers start no real programs. Instead, a task's command line says which `TaskModel`
+//! computes its result: `program 2` selects model 2. If that model has a job list, which gives each
+//! task its own run time and files, `program 2 15` selects job 15 of the list.
+//!
+//! A run is one execution of a task on a worker.
 
 use std::sync::Arc;
 
@@ -17,7 +19,8 @@ use crate::chaos_task::{digest_from_seed, output_name, path};
 use crate::scenario::{Dist, JobList, LinkedFile, ListedTask};
 use muster_proto::rng::{Rng, mix};
 
-/// Determines how the tasks of one `[[work]]` table or recorded batch behave.
+/// Determines how a group of tasks behaves: either one `[[work]]` table of a scenario, or a batch
+/// recorded from a real run.
 #[derive(Clone, Debug)]
 pub enum TaskModel {
     /// Run times and failures are drawn at random.
@@ -79,7 +82,8 @@ impl TaskModel {
             .flatten()
     }
 
-    /// Returns the task model that a template refers to, if any.
+    /// Returns the index of the task model that a template refers to, if any. A template holds the
+    /// command and the settings that a group of tasks shares.
     pub fn index_of(template: &Template) -> Option<usize> {
         match &template.command {
             Command::Exec(args) => TaskModel::index_from_argv(args),
@@ -110,8 +114,8 @@ impl TaskModel {
             .min()
     }
 
-    /// Returns the time until a run reaches its task's time limit. Replayed tasks ignore the limit,
-    /// so that they keep their recorded result.
+    /// Returns the time until a run reaches its task's time limit. Recorded tasks ignore the limit,
+    /// so that their result stays the same.
     fn time_to_limit(&self, run: &SimulatedRun) -> Option<Span> {
         let limit = run
             .template
@@ -166,6 +170,7 @@ impl TaskModel {
                 random_tasks.stopped_result(
                     run,
                     wall,
+                    // The work done, in microseconds at speed 1. A hung run has done none.
                     remaining.map_or(0, |_| (wall.0 as f64 * speed) as u64),
                 )
             }
@@ -304,8 +309,8 @@ impl RandomTasks {
     }
 
     fn hangs(&self, run: &SimulatedRun) -> bool {
-        // Mix in the start time, because a speculative run has the same attempt number as its
-        // original.
+        // With speculation, a slow attempt gets a duplicate run with the same attempt number. Mix
+        // in the start time, so that the duplicate does not hang just because the original does.
         let start = if run.template.speculation {
             run.started.0
         } else {

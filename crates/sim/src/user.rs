@@ -34,19 +34,22 @@ pub struct Script {
     pub status_interval: Span,
     /// Whether the user also fetches outputs that stay at their site.
     pub fetches_site_outputs: bool,
-    /// Whether the user delays its delivery confirmations while submitting a task graph. The master
-    /// then keeps the delivered outputs, which later tasks of the graph may read.
+    /// Whether the user waits for its pending submit before it confirms deliveries. This matters
+    /// for task graphs: the master keeps an output until its delivery is confirmed, so a task in
+    /// that submit can still use the output as an input.
     pub defers_deliveries: bool,
 }
 
 /// One action in a simulated user's script.
 #[derive(Clone, Debug)]
 pub enum UserAction {
-    /// Submits these tasks. Their dependencies refer to the user's own tasks by position, from 1.
+    /// Submits these tasks. The template holds the settings that they share. Task IDs are not known
+    /// when the script is written, so a dependency on task 3 means the third task that this user
+    /// submitted.
     Submit(Arc<Template>, Vec<TaskBody>),
     /// Submits tasks that are generated when they are submitted.
     SubmitGenerated(Arc<Template>, GeneratedTasks),
-    /// Cancels every known task whose number modulo `divisor` is `remainder`.
+    /// Cancels every known task whose ID modulo `divisor` is `remainder`.
     Cancel { divisor: u64, remainder: u64 },
     /// Corrects the inputs of some failed tasks (`Amend`), and retries failed tasks (`RunAgain`).
     Retry,
@@ -56,7 +59,7 @@ pub enum UserAction {
     RunAgain(Vec<TaskId>),
     /// Requests a file from a site's data directories, retrying until the site has it ready.
     FindData(FindData),
-    /// Adds or removes drain windows.
+    /// Adds or removes drain windows, the periods in which workers must not run tasks.
     Drain(Drains),
     /// Changes, holds or releases tasks.
     Update(Box<muster_proto::wire::UpdateTasks>),
@@ -97,7 +100,7 @@ impl GeneratedTasks {
 /// A set of tasks as a sparse bitmap: compact for a million consecutive tasks.
 #[derive(Debug, Default)]
 struct TaskSet {
-    /// The words of the bitmap, by task number divided by 64.
+    /// The words of the bitmap, by task ID divided by 64.
     bits: SeqMap<TaskId, u64>,
     len: u64,
 }
@@ -130,16 +133,16 @@ pub struct User {
     pending_request: Option<Frame>,
     /// The first and last task ID of each submit, in order.
     submits: Vec<(TaskId, TaskId)>,
-    /// The cumulative number of tasks after each submit.
+    /// The running total of tasks. For example, submits of 3 and 5 tasks give `[3, 8]`.
     task_counts: Vec<u64>,
     /// The accepted submits, by first task. Kept only if the script contains a retry.
     retriable: BTreeMap<TaskId, Submit>,
-    /// The task numbers of the user's retries.
+    /// The new IDs that the master gave to retried tasks.
     retries: BTreeSet<TaskId>,
     /// Failed tasks that were not run again.
     failed: BTreeSet<TaskId>,
-    /// Whether the user watches every task number instead of specific ranges. Set by a retry,
-    /// because a retried task gets a new number.
+    /// Whether the user watches every task ID instead of specific ranges. Set by a retry, because a
+    /// retried task gets a new ID.
     watches_all: bool,
     fetches_site_outputs: bool,
     /// Whether the script contains a `Retry` action.
@@ -151,7 +154,7 @@ pub struct User {
     checks_for_lost_tasks: bool,
     /// The tasks that the master lost when it was restored from a backup.
     lost: BTreeSet<TaskId>,
-    /// When to resend the `pending_request` request after it was rejected.
+    /// When to resend `pending_request` after it was rejected.
     resubmit_at: Option<Time>,
     /// The ranges of tasks whose outcomes the user expects.
     expected_ranges: Vec<(TaskId, TaskId)>,
@@ -286,7 +289,7 @@ impl User {
         }
     }
 
-    /// Requests the live output of a pseudo-randomly chosen task.
+    /// Requests the live output (the stdout so far) of a pseudo-randomly chosen task.
     fn request_output(&mut self, out: &mut UserOutputs) {
         let task_ids = self
             .expected_ranges
@@ -308,7 +311,7 @@ impl User {
     }
 
     /// # Panics
-    /// Panics if the output belongs to another task.
+    /// Panics if the output belongs to another task. Each simulated task prints its own ID.
     fn check_output(&mut self, reply: &ReadOutputReply) {
         if let (Some(task), Ok(chunk)) = (self.output_requests.remove(&reply.ask), &reply.seen) {
             let output = String::from_utf8_lossy(&chunk.bytes);

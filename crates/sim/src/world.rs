@@ -4,6 +4,9 @@
 //! with a disk and, while it is up, a process with one state machine. The disk (journal and stored
 //! files) outlives the process, except on workers.
 //!
+//! A host's incarnation counts the starts of its process. Events carry the incarnation, so that an
+//! event for a killed process does not reach its replacement.
+//!
 //! The world replaces the daemons' IO drivers. It opens connections, delivers frames in order,
 //! holds back "gated" effects until their journal record is durable, transfers files, and executes
 //! runs (attempts on workers). An [`Observer`] sees every event.
@@ -102,7 +105,8 @@ pub struct WorldConfig {
     pub fsync: Option<Dist>,
     /// Whether disks store records, for restarts and checkers, or only count them.
     pub journal_detail: JournalDetail,
-    /// The behaviour of tasks, by the number in their command line.
+    /// The models that determine how tasks behave. A task's command line holds an index into this
+    /// list.
     pub task_models: Vec<TaskModel>,
     /// A real clock in nanoseconds, to measure the time that masters' state machines take.
     pub stopwatch: Option<fn() -> u64>,
@@ -135,7 +139,8 @@ pub struct WorldConfig {
     pub check_interval: u64,
     /// The costs for hosts with a simulated CPU. If set, saturated links also have queues.
     pub costs: Option<crate::scenario::Costs>,
-    /// The policy by which masters and foremen place tasks, instead of the tasks' algorithms.
+    /// A custom policy for choosing a task's worker. It overrides the scheduling algorithm that
+    /// each task requests.
     pub placement: Option<std::sync::Arc<dyn muster_sched::PlacementPolicy>>,
     /// A deliberately injected bug, for testing the checkers.
     pub mutant: Option<Mutant>,
@@ -193,8 +198,7 @@ impl Default for WorldConfig {
 struct Host<B: RoleStateMachine> {
     process: Option<Process<B>>,
     clock: HostClock,
-    /// How many times the host's process has started. Events carry this number, so that an event
-    /// for a killed process can be ignored.
+    /// How many times the host's process has started.
     incarnation: u32,
     is_paused: bool,
     role: Role,
@@ -609,7 +613,9 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let Some(deadline) = process.state_machine.deadline() else {
             return;
         };
-        // Convert the deadline to virtual time. A busy CPU first finishes its loop iteration.
+        // Convert the deadline from the host's clock, which may drift, to virtual time. If the
+        // simulated CPU is busy, the process cannot wake before `turn_end`, the end of its current
+        // event loop iteration.
         let at = clock.time_of_reading(deadline.at).max(turn_end);
         if at <= now {
             if !std::mem::replace(&mut process.is_due_now, true) {

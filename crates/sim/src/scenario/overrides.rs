@@ -15,7 +15,8 @@ pub(super) struct OverrideSet<'d> {
     all: &'d [ParsedOverride<'d>],
     /// For each override in `all`, whether it has matched a key.
     used: Vec<bool>,
-    /// Every key that could be overridden, with and without its path.
+    /// Every key that could be overridden, with and without its path. Used to suggest corrections
+    /// for a misspelled key.
     settable: BTreeSet<String>,
 }
 
@@ -55,8 +56,9 @@ impl<'d> OverrideSet<'d> {
         }
     }
 
-    /// Returns the text and value of the last override that matches `path` or the unqualified key
-    /// `bare`.
+    /// Looks up the override for a key, and returns its text and value. `path` is the key's full
+    /// dotted path. `bare` is the key without the path, if an override may use that short form. If
+    /// several overrides match, the last wins.
     pub fn find(&mut self, path: &str, bare: Option<&str>) -> Option<(&'d str, &'d DeValue<'d>)> {
         self.settable.insert(path.to_owned());
         self.settable.extend(bare.map(str::to_owned));

@@ -242,8 +242,8 @@ fn pool(mut keys: TableReader<'_, '_>) -> Result<PoolSpec, InvalidScenario> {
     let hosts = keys.host_times("hosts")?;
     let total_workers = keys.count("total_workers", 1..=WORKERS_MAX)?;
     let machines = match &hosts {
-        // 0 means one machine per worker. `resolve_totals` later replaces the 0 with the number of
-        // machines at each site.
+        // If `machines` is omitted, each worker gets its own machine. The number of workers per
+        // site is not known yet, so store 0, which `resolve_totals` replaces later.
         None if total_workers.is_some() => keys.count("machines", 1..=WORKERS_MAX)?.unwrap_or(0),
         Some(hosts) => u32::try_from(hosts.hosts().len()).unwrap_or(WORKERS_MAX),
         None => keys.require("machines", |keys, key| keys.count(key, 1..=WORKERS_MAX))?,

@@ -28,7 +28,8 @@ pub(super) struct TableReader<'r, 'd> {
     location: SourceLocation<'d>,
     /// The table's name in error messages.
     title: String,
-    /// The table's path in overrides. Empty for the scenario itself.
+    /// The table's dotted path, such as `pool.condor`, by which overrides refer to it. Empty for
+    /// the top-level table.
     path: String,
     /// Which forms of override apply to this table.
     override_forms: OverrideForms,
@@ -450,7 +451,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
         self.refuse_unknown()
     }
 
-    /// Refuses keys that were not requested.
+    /// Fails if the table has a key that was not requested.
     pub fn refuse_unknown(&self) -> Result<(), InvalidScenario> {
         match self.unknown_keys().next() {
             None => Ok(()),
@@ -623,12 +624,13 @@ const DISTRIBUTIONS: [&str; 6] = [
 /// Minimum mean interval between repeated events, so that simulated time advances. Real intervals
 /// are longer.
 const MEAN_MIN: Span = Span::millis(1);
-/// Maximum value in `[claims]`: above any reported value, and small enough to be an exact integer
-/// in an `f64`.
+/// Maximum value in `[claims]`, the table of published results. It is above any reported value, and
+/// small enough to be an exact integer in an `f64`.
 const CLAIM_MAX: f64 = 1e15;
 /// The maximum length of a name. A worker's name, such as `campus12-condor-345678`, must have space
 /// for a site name, a pool name and two numbers.
 const NAME_BYTES_MAX: usize = 24;
-/// The maximum digits in a site number plus a worker number.
+/// The longest site number (5 digits) plus the longest worker number (8 digits).
 const DIGITS_MAX: usize = 5 + 8;
+// Two names, two numbers and two dashes must fit in a worker's name.
 const _: () = assert!(2 * NAME_BYTES_MAX + DIGITS_MAX + 2 <= muster_proto::limits::NAME_BYTES_MAX);

@@ -91,6 +91,7 @@ fn million_variants_have_ten_tasks_per_worker() {
     let text = shipped("million").unwrap();
     for (name, overrides) in Scenario::variants(text).unwrap() {
         let scenario = Scenario::load(text, &overrides, &mut no_files).unwrap();
+        // Each variant is named after its number of workers.
         assert_eq!(count_workers(&scenario).to_string(), name);
         let masters = u64::from(scenario.masters[0].count);
         assert_eq!(
@@ -225,6 +226,7 @@ fn sweep_is_the_cartesian_product() {
     ] {
         assert_eq!(runs(&[spec]).unwrap_err().to_string(), message);
     }
+    // Two keys with 40 values each make 1600 runs.
     let many = format!("a={}", vec!["1"; 40].join(","));
     let error = runs(&[&many, &many]).unwrap_err();
     assert!(

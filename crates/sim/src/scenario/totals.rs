@@ -27,8 +27,8 @@ impl Scenario {
 }
 
 impl PoolSpec {
-    /// Returns a copy of this pool with one site's share of the workers. `number` is the site's
-    /// 0-based index among `count` sites.
+    /// Returns a copy of this pool with one site's share of the workers. For example, 10 workers
+    /// over 3 sites give shares of 4, 3 and 3. `number` counts from 0.
     pub fn at_site(&self, number: u32, count: u32) -> PoolSpec {
         let share = self.total_workers.map_or(u32::MAX, |total| {
             total / count + u32::from(number < total % count)
@@ -41,8 +41,8 @@ impl PoolSpec {
 }
 
 /// Returns the number of workers that the pool `name` starts with: `total` minus the workers that
-/// events add later. Reduces or drops events if necessary, so that at least one initial worker
-/// remains.
+/// events add later. For example, a total of 100 and an event that adds 30 leave 70. Shrinks or
+/// drops events if necessary, so that at least one initial worker remains.
 fn subtract_added(events: &mut Vec<EventSpec>, name: &str, mut total: u32) -> u32 {
     events.retain_mut(|event| {
         if let EventAction::Add { pool, workers } = &mut event.action
@@ -97,7 +97,8 @@ fn apply_total_workers(scenario: &mut Scenario) {
     }
 }
 
-/// Applies `total_workers`, `tasks_per_worker`, and the limit on the children of one parent.
+/// Converts `total_workers` to workers per site, and `tasks_per_worker` to a number of tasks. Also
+/// shrinks pools that have more permanent workers than their foreman or masters can accept.
 pub(super) fn resolve_totals(scenario: &mut Scenario) -> Result<(), InvalidScenario> {
     apply_total_workers(scenario);
     let (workers, masters) = (
@@ -126,7 +127,8 @@ pub(super) fn resolve_totals(scenario: &mut Scenario) -> Result<(), InvalidScena
         .iter_mut()
         .filter(|pool| pool.eviction.is_none() && pool.walltime.is_none())
     {
-        // The workers share either their site's single foreman or all the masters.
+        // Each foreman or master accepts `CHILDREN_MAX` workers. A pool at a site connects to one
+        // foreman, whereas a pool without a site is spread over all masters.
         let max_workers =
             (CHILDREN_MAX as u32).saturating_mul(if pool.site.is_some() { 1 } else { masters });
         if pool.initial_workers > max_workers {

@@ -34,9 +34,9 @@ pub(super) enum ReferenceKind {
     Above,
     /// A pool.
     Pool,
-    /// One site.
+    /// One member of a group of sites, such as `campus2`.
     OneSite,
-    /// One site or one master.
+    /// One member of a group of sites or masters.
     OneProcess,
 }
 
@@ -322,7 +322,8 @@ impl Validator<'_, '_> {
         }
         let is_known = |name: &&String| {
             let is_host = |pool: &PoolSpec| {
-                // Machine names are always numbered, as in `lab-m1`, so pass a count of at least 2.
+                // `is_member_name` expects no number if the count is 1. But even a pool's only
+                // machine is numbered, as in `lab-m1`, so pass a count of at least 2.
                 is_member_name(name, &format!("{}-m", pool.name), pool.machines.max(2))
             };
             sites

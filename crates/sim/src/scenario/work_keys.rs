@@ -102,6 +102,7 @@ fn read_settings(
     }
     let checkpoint_interval = keys.nonzero_duration("checkpoint_every")?;
     Ok(WorkSpec {
+        // The callers fill in `table`, the tasks and their run times.
         table: 0,
         master: keys.reference("master", ReferenceKind::Masters)?,
         tasks: 0,
@@ -200,6 +201,7 @@ fn notes_on_files(work: &WorkSpec) -> Notes {
     notes
 }
 
-/// Maximum value of the straggler factors `fast_abort` and `speculate`. The limit is far above any
-/// useful value, and small enough to store as a percentage.
+/// Maximum value of `fast_abort` and `speculate`, which say how many times longer than usual a task
+/// may run before it counts as a straggler. The limit is far above any useful value, and small
+/// enough to store as a percentage.
 const FAST_ABORT_MAX: f64 = 10_000.0;

@@ -14,7 +14,7 @@ pub(super) struct Record {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RecordKind {
-    /// A master has started with this epoch.
+    /// A master has started. The epoch is a counter that increases with each start.
     Opened(Epoch),
     /// References the file with this number, like a real record of a submit or a task result.
     Names(u8),

@@ -23,8 +23,11 @@ impl History {
         Ok(())
     }
 
-    /// Records that a process has acknowledged the record at `index`. A replaced primary may still
-    /// acknowledge a record, but only if its successor has that record.
+    /// Records that a process has acknowledged the record at `index`. Fails if a different record
+    /// was already acknowledged at that index.
+    ///
+    /// After a takeover, the old primary may keep running for a while. It may only acknowledge
+    /// records that the new primary started with, because any other record is lost.
     pub fn acknowledge(
         &mut self,
         process: u64,

@@ -44,6 +44,7 @@ pub(super) enum Process {
 
 pub(super) struct PrimaryProcess {
     pub machine: Primary,
+    /// A counter that increases each time a primary starts.
     pub epoch: Epoch,
     /// The records that are not on disk yet.
     pub unwritten: Vec<Record>,
@@ -51,6 +52,7 @@ pub(super) struct PrimaryProcess {
     acknowledged: usize,
     /// The changes that the standby has not confirmed yet.
     pub backlog: Option<Backlog>,
+    /// Streams the changes to the standby, while one is connected.
     pub sender: Option<Sender>,
     /// The files held by the standby that connected last.
     pub standby_files: BTreeSet<Digest>,
@@ -82,8 +84,9 @@ impl Host {
 }
 
 impl World {
-    /// Starts a master on a host's disk. If the master is a promoted standby, `promoted` is the
-    /// process ID that the standby has recorded in the catalog.
+    /// Starts a primary on a host's disk. A standby that takes over has already registered a
+    /// process ID in the catalog, and passes it as `promoted`. Otherwise, the process gets a random
+    /// ID.
     pub fn start_primary(&mut self, host: usize, promoted: Option<u64>) -> Result<(), Finding> {
         let (process_id, id) = (promoted.unwrap_or_else(|| self.rng.next()), self.rng.next());
         let host = &mut self.hosts[host];
@@ -135,6 +138,8 @@ impl World {
     /// Advances a host's process by one step, or restarts the process when its downtime is over.
     pub fn tick(&mut self, host: usize) -> Result<(), Finding> {
         let disk = &self.hosts[host].disk;
+        // A primary that had a standby (`Paired`) may have been replaced while it was down. It must
+        // therefore restart as a standby and ask the catalog, which this mutant omits.
         let skips_catalog_check =
             disk.role == Role::Paired && self.mutant == Some(StandbyMutant::RestartWithoutCatalog);
         match self.hosts[host].process {
@@ -195,6 +200,7 @@ impl World {
         }
         let file = self.rng.below(FILE_COUNT.into()) as u8;
         let (acknowledged, unacknowledged) = disk.journal.split_at(primary.acknowledged);
+        // Delete the file only if its release is acknowledged and no later record references it.
         let is_referenced_again = unacknowledged
             .iter()
             .chain(&primary.unwritten)

@@ -61,13 +61,16 @@ pub(super) struct StandbyProcess {
     machine: Standby,
     link: Option<LinkId>,
     last_heartbeat_at: Time,
-    /// The mirror and the epoch that the primary has announced on this link.
+    /// The mirror's ID and the primary's epoch, from the `Start` message on this link. The epoch
+    /// increases each time a primary starts.
     pub announced_mirror: Option<(MirrorId, Epoch)>,
     pub unwritten: Vec<Record>,
     /// The number of messages received on this link, not counting signals such as heartbeats.
     items_received: u64,
 }
 
+/// Describes the journal on a disk for the standby's state machine. Returns `None` if the journal
+/// is empty.
 fn local_copy(disk: &Disk) -> Option<LocalCopy> {
     let mirror = if let Role::Mirror(id) = disk.role {
         Some(id)
@@ -124,6 +127,7 @@ impl World {
                 }
                 for step in steps {
                     match step {
+                        // The file was deleted after it was queued, so it cannot be sent.
                         Step::File(digest) if !disk.files.contains(&digest) => {
                             cursor.mark_absent(digest)
                         }
@@ -189,6 +193,8 @@ impl World {
                 self.disconnect_from_primary(host)
             }
             (Some(link), Some((mirror, _))) => {
+                // Until the snapshot arrives, the disk may hold an older mirror, whose position
+                // must not be reported.
                 let durable = position
                     .filter(|position| position.mirror == mirror)
                     .map(|position| position.durable);

@@ -18,7 +18,8 @@ pub(super) enum Message {
     /// A standby asks for replication, giving its journal position and the files that it has.
     Request(Option<MirrorPosition>, BTreeSet<Digest>),
     Progress(Progress),
-    /// The primary accepts the request, giving the ID of the standby's copy and the current epoch.
+    /// The primary accepts the request, giving the ID of the standby's copy and the epoch, which
+    /// increases each time a primary starts.
     Start(MirrorId, Epoch),
     Signal(Signal),
     /// One replicated change: a journal record, a new file or a file deletion.

@@ -20,7 +20,7 @@ use super::{BrokenGuarantee, StandbyCounts, StandbyMutant};
 use crate::event_queue::EventQueue;
 
 pub(super) enum Event {
-    /// A host's timers, users and disk take a step.
+    /// Advances the process on the host with this index by one step.
     Tick(usize),
     Deliver(LinkId, Stream),
     /// A process's call arrives at the catalog. The flag says whether the caller still waits for
@@ -40,6 +40,7 @@ pub(super) struct World {
     pub network: Network,
     pub history: History,
     pub counts: StandbyCounts,
+    /// A deliberate bug that the test must detect.
     pub mutant: Option<StandbyMutant>,
     plan: FaultPlan,
     events: EventQueue<Event>,
@@ -51,6 +52,7 @@ pub(super) struct World {
 impl World {
     pub fn new(seed: u64, plan: FaultPlan, mutant: Option<StandbyMutant>) -> World {
         let mut rng = Rng::new(seed).fork(2);
+        // Each host's clock runs at 900 to 1100 thousandths of the true speed.
         let hosts = (0..HOSTS)
             .map(|_| Host::new(Disk::empty(CopyId(rng.next())), rng.between(900, 1_100)))
             .collect();
@@ -103,6 +105,7 @@ impl World {
         self.run_until(self.now + RECOVERY_TIME)?;
         let acknowledged_before = self.history.acknowledged.len();
         self.run_until(self.now + Span::secs(5))?;
+        // No recovery is expected if the faults destroyed every complete copy of the journal.
         if !(0..HOSTS).any(|host| self.may_be_primary(host)) {
             self.counts.unrecoverable += 1;
             return Ok(());
@@ -355,8 +358,9 @@ impl World {
                 self.hosts[host].paused_until = now + duration;
             }
             Fault::Cut(bits, duration) => {
-                // Maps the indexes in `DIRECTIONS` to hosts. Index 2 is unused, because `CATALOG`
-                // is 3.
+                // Each set bit selects a `(from, to)` pair of `DIRECTIONS`. In those pairs, 0 means
+                // the current primary, 1 the current standby and 3 the catalog. This array
+                // translates these numbers to hosts, so its index 2 is only padding.
                 let ends = [
                     self.host_of(Target::Primary),
                     self.host_of(Target::Standby),

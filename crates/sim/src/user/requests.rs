@@ -1,4 +1,4 @@
-//! The requests of a simulated user: submits, cancels, retries, site data and drains.
+//! Sends the requests in a simulated user's script to the master, and handles the replies.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,8 +17,8 @@ use crate::chaos_task::{CORRECTION, digest_from_seed, path};
 /// The delay before a rejected request is resent.
 const RESEND_DELAY: Span = Span::secs(1);
 
-/// The maximum number of task ranges that a user watches individually. With more ranges, the user
-/// watches all tasks.
+/// A user subscribes to outcomes by watching one range of task IDs per submit. With more ranges
+/// than this limit, the user watches all tasks instead.
 ///
 /// Chaos tests stay below this limit. Their users need separate ranges, because restoring a master
 /// from a backup can lose individual submits.
@@ -43,8 +43,8 @@ impl User {
                 self.submit(template, tasks, Vec::new(), out);
             }
             UserAction::Cancel { divisor, remainder } => {
-                // Also target the IDs just after each submit, which may belong to other users or to
-                // recomputations.
+                // Also target the IDs just after each submit. They may belong to other users, or to
+                // tasks that the master created to recompute a lost output.
                 let task_ids = self
                     .submits
                     .iter()
@@ -104,7 +104,8 @@ impl User {
         // Don't wait for batch jobs, because a master does not deliver their outcomes.
         if submit.template.batch_job.is_none() {
             self.expected_ranges.push(range);
-            // Past the limit, a single watch already covers all tasks, so no new watch is needed.
+            // The first range above the limit (hence `+ 1`) switches to watching all tasks. Later
+            // submits therefore need no new watch.
             if self.expected_ranges.len() <= SEPARATE_RANGES_MAX + 1 {
                 self.watch_outcomes(out);
             }
@@ -136,7 +137,8 @@ impl User {
         }
     }
 
-    /// Forgets the tasks that a restored master does not have, and the dependencies on them.
+    /// Forgets the tasks that the master lost when it was restored from a backup, and the
+    /// dependencies on them. `numbering` tells which task IDs the restored master knows.
     pub(super) fn forget_lost(&mut self, numbering: &Numbering) {
         let task_ids = self
             .submits
@@ -176,8 +178,9 @@ impl User {
         }
     }
 
-    /// Queues a retry of two thirds of the failed tasks. Half of the retried tasks first get
-    /// corrected inputs. The master also retries the tasks that depend on a retried task.
+    /// Queues a retry of some failed tasks. For variety, the choice depends on the task ID:
+    /// multiples of 3 are not retried, and even IDs get corrected inputs before their retry. The
+    /// master also retries the tasks that depend on a retried task.
     fn plan_retry(&mut self) {
         let tasks: Vec<TaskId> = self
             .failed
@@ -258,9 +261,11 @@ fn corrected_body(body: &TaskBody) -> TaskBody {
     body
 }
 
-/// Returns a copy of a template with an extra shared input, which simulates a correction by the
-/// user. A template without a submit ID stays unchanged. Its submit is recognised only by the
-/// template's contents, so the contents must not change.
+/// Simulates a correction by adding an input to a template, the settings that all tasks of a submit
+/// share.
+///
+/// A template without a submit ID is returned unchanged. The master can only match such a template
+/// to its submit by comparing contents, so a changed template would not match.
 fn corrected_template(template: &Template) -> Arc<Template> {
     let mut template = template.clone();
     template

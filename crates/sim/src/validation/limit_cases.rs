@@ -1,5 +1,5 @@
-//! Validation workloads that stress the simulator's model: a saturated CPU, a saturated link, and a
-//! task graph.
+//! Workloads that are both simulated and run on real processes, to measure the simulator's error in
+//! hard cases: a saturated CPU, a saturated link, and a task graph.
 //!
 //! Each workload is a list of tasks. The simulation reads the list like any scenario's job list,
 //! and the real run uses commands that sleep and write files of the listed sizes.
@@ -19,7 +19,7 @@ use super::wide_area::{SITE_WORKER_CORES, SITE_WORKERS, WideAreaLink};
 use crate::chaos_task::path;
 use crate::scenario::{Costs, FoundJob, JobKind, ListedTask, NamedFile, TaskNames, write_table};
 
-/// The number of workers that is used to saturate a slowed master.
+/// The number of workers that saturates a slowed master, which gets only a fraction of a core.
 pub const MANY_WORKERS: u32 = 300;
 
 /// A workload that tests one limit of the model.
@@ -160,6 +160,7 @@ impl LimitCase {
         host: &HostParameters,
         master: Option<SlowMaster>,
     ) -> String {
+        // Tasks with files (`names`) also pay for the shell commands that write their outputs.
         let mut jobs = layers.concat();
         for entry in jobs.iter_mut().filter(|entry| entry.names.is_some()) {
             entry.job.run_time += Span(host.script_us);
@@ -207,6 +208,7 @@ pub fn real_tasks<E>(
     let (mut writers, mut task_id) = (BTreeMap::new(), 0);
     let mut body_of = |entry: &FoundJob| {
         task_id += 1;
+        // The script receives the run time in seconds as `$0`.
         let (mut body, mut script) = (TaskBody::default(), "sleep $0".to_owned());
         let names = entry.names.clone().unwrap_or_default();
         for NamedFile { name, bytes } in names.inputs {

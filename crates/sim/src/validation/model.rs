@@ -158,13 +158,14 @@ fn toml(workload: &Workload, host: &HostParameters, site_name: fn(u32) -> String
     toml
 }
 
-/// Returns the TOML keys for a worker's pool that simulate the worker being killed, as in the real
-/// run. The kill is modelled as an eviction, and `restart_delay` as a wait in the batch queue. The
-/// work ends before a second eviction would happen.
+/// Returns the TOML keys that reproduce the killing of a worker in the real run. Each worker has
+/// its own simulated batch pool. The pool evicts the worker at the time of the kill, and restarts
+/// it after a queue wait of `restart_delay`. The work ends before a second eviction would happen.
 fn eviction_keys(workload: &Workload, worker: usize, restart_delay: Span) -> String {
     let kill = workload.kills.iter().find(|(killed, _)| *killed == worker);
     kill.map_or_else(String::new, |(_, at)| {
-        // The worker first starts after a queue wait of `restart_delay`.
+        // The eviction time counts from the worker's start. The queue wait also delays the first
+        // start, so subtract it.
         let lifetime = SUBMIT_AT + *at - restart_delay;
         format!(
             "queue = \"{}us\"\neviction = \"{}us\"\nstays = \"1d\"\n",

@@ -80,9 +80,9 @@ impl WorkShape {
         }
     }
 
-    /// Returns a lower bound on the makespan. Takes the time for sleeping or the time for uploading
-    /// the inputs, whichever is longer. Then adds one round trip, and a second round trip if the
-    /// tasks have files.
+    /// Returns a lower bound on the makespan, the time from the submit to the last result. The
+    /// bound is the time for sleeping or for uploading the inputs, whichever is longer, plus one
+    /// round trip. Tasks with files add a second round trip.
     pub fn makespan_lower_bound(self, link: WideAreaLink) -> Span {
         let slots = u64::from(SITE_WORKERS * SITE_WORKER_CORES);
         let steps = self.steps();
@@ -187,6 +187,7 @@ fn pipeline_steps() -> Vec<Step> {
 impl Step {
     /// Builds the task with ID `number`. The caller adds its input file.
     fn body(&self, number: u64) -> TaskBody {
+        // All steps have equally many tasks. With 32 per step, task 40 follows task 8.
         let predecessor = TaskId(number.saturating_sub(self.tasks));
         let dependency = self.dependency_kind.clone().map(|kind| Dependency {
             first: predecessor,

@@ -153,6 +153,7 @@ mod tests {
             .iter()
             .map(|sleep_time| sleep_time.as_secs_f64())
             .sum::<f64>();
+        // 600 tasks with a mean of 0.8 s sleep for about 480 s.
         assert!((430.0..530.0).contains(&total_s), "{total_s} s in all");
     }
 

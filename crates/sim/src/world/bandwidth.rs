@@ -5,10 +5,10 @@
 //! their rates, and the other rates continue to rise. No transfer can become faster without slowing
 //! down an equally slow or slower transfer.
 //!
-//! Transfers with the same path have the same rate. Each path therefore counts *virtual bytes*: how
-//! much a single transfer on it would have received so far. A transfer of `n` bytes that starts at
-//! count `v` completes at `v + n`, however many others start and end meanwhile. The cost of an
-//! update thus depends on the number of affected paths, not on the number of transfers.
+//! Transfers with the same path have the same rate, so one counter per path tracks them all. It
+//! counts *virtual bytes*: how much a single transfer on the path would have received so far. For
+//! example, a 300-byte transfer that starts at count 1000 completes at count 1300, however the rate
+//! changes meanwhile. A rate change therefore updates one counter, not every transfer.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -18,9 +18,9 @@ use muster_proto::{Span, Time};
 /// The channels of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LinkChannels {
-    /// Away from the parent.
+    /// From the parent to the child, for example from a master to a foreman.
     pub down: ChannelId,
-    /// Towards the parent.
+    /// From the child to the parent.
     pub up: ChannelId,
 }
 
@@ -170,6 +170,7 @@ impl Bandwidth {
         let us = bytes as f64 * 1e6 / rates.min().unwrap_or(1) as f64;
         let end = self
             .connection_queue_ends
+            // One queue for files below 1 MB, one for 1 to 10 MB, and so on.
             .entry((path, bytes.max(100_000).ilog10()))
             .or_default();
         let start = ready.max(*end);
@@ -281,10 +282,12 @@ impl Bandwidth {
             })
             .collect();
         rate_limits.sort_unstable_by(|a, b| b.cmp(a));
-        // Process channels in order of increasing fair share. Assigning a rate can raise the share
-        // of other channels, but never lowers it. An outdated heap entry is therefore reinserted
-        // with its new share. The heap holds the bits of each share, which sort like the
-        // non-negative floats themselves.
+        // Repeatedly take the channel with the smallest fair share, and give its transfers that
+        // rate. Those transfers use at most their share of the other channels, so the shares that
+        // remain there can only grow. A heap entry may thus be too low, and is then reinserted with
+        // its current share.
+        //
+        // `f64` is not `Ord`, so the heap holds each share's bits, which sort in the same order.
         let mut shares: BinaryHeap<Reverse<(u64, ChannelId)>> = channels
             .iter()
             .map(|channel| Reverse((self.share_of(*channel).to_bits(), *channel)))

@@ -1,6 +1,7 @@
-//! Performs the outputs of simulated state machines in order.
+//! Performs the effects that simulated state machines output, such as writing a record or sending a
+//! frame, in order.
 //!
-//! An output can have a gate: a journal position (`Lsn`) that must be durable before the output is
+//! An effect can have a gate: a journal position (`Lsn`) that must be durable before the effect is
 //! performed. For example, a master acknowledges a submit only after the submit's record is on
 //! disk.
 
@@ -81,7 +82,9 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    /// Completes an fsync, starts the next one, and performs the outputs that no longer must wait.
+    /// Completes an fsync, starts the next one, and performs the effects whose records are now
+    /// durable. Does nothing if the process that began the fsync (`incarnation`) has since been
+    /// killed.
     pub(super) fn fsync_done(&mut self, actor: ActorId, incarnation: u32) {
         if self.process(actor, incarnation).is_none() {
             return;
@@ -198,6 +201,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             return;
         };
         let (conn, side, to) = (link_state.conn, link_state.side, link_state.peer);
+        // After connecting, a process first lists what it still runs and holds (its inventory). An
+        // injected bug in `loses_frame` needs to know whether that list is still being sent.
         let is_sending_inventory = link_state.is_sending_inventory;
         if let Frame::Inventory(inventory) = &frame {
             link_state.is_sending_inventory &= !inventory.last;

@@ -29,7 +29,8 @@ pub(super) enum CloseMode {
 }
 
 impl<B: RoleStateMachine, O: Observer> World<B, O> {
-    /// Schedules the next attempt to dial a parent. `dial` is the index of that parent's dialer.
+    /// Schedules the next attempt to connect to a parent, with exponential back-off. `dial` is the
+    /// parent's index in the process's `dialers`.
     pub(super) fn schedule_dial(&mut self, actor: ActorId, dial: usize) {
         let host = &mut self.actors[actor.0];
         let (incarnation, latency_us) = (host.incarnation, host.details.spec.latency_us);
@@ -94,6 +95,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             is_sending_inventory: side == ConnectionSide::Dialer,
         };
         process.links.insert(link, link_state);
+        // Account for the CPU time of one more link's keep-alives, and of the handshake.
         self.update_keep_alive_load(actor, 1.0);
         self.charge(actor, |costs| costs.handshake);
         let identity = self.actors[peer.0].details.spec.peer.clone();
@@ -410,10 +412,12 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         };
         let end = &mut connection.endpoints[side as usize];
         end.is_silent = is_now_silent;
-        // A new number invalidates the idle timer of any earlier silence.
+        // Each idle timer carries the generation in which it was started. Incrementing the
+        // generation therefore cancels earlier timers.
         end.silence_generation += 1;
         let silence_no = end.silence_generation;
         if is_now_silent {
+            // Keep-alive packets are not simulated, so draw how long ago the last one arrived.
             let since_last_packet = Span(self.rng.below(KEEP_ALIVE_INTERVAL.0));
             let at = self.now + (IDLE_TIMEOUT - since_last_packet);
             self.event_queue.schedule(

@@ -1,8 +1,10 @@
 //! Reads Slurm's accounting records, as `sacct -P` prints them.
 //!
-//! Columns that plain job tables also have are parsed by `Columns`, and Slurm's own columns fill in
-//! the missing values. Job steps (rows such as `12.batch` or `12.0` for job `12`) are skipped,
-//! because their time is included in their job's time.
+//! Generic columns, such as the submit time, are parsed by `Columns`, as in any other job table. If
+//! a generic column is missing, Slurm's equivalent is used, for example `AllocCPUS` for the cores.
+//!
+//! Job steps (rows such as `12.batch` or `12.0` for job `12`) are skipped, because their time is
+//! included in their job's time.
 
 use muster_proto::Span;
 use muster_proto::text::quantity::parse_memory;
@@ -60,11 +62,11 @@ pub(super) fn read(
 }
 
 struct SlurmColumns {
-    /// The columns that plain job tables also have.
+    /// The generic columns, which are not specific to Slurm.
     plain: Columns,
     job_id: Column,
-    /// Set if the table has no `JobID`. A row is then a job step if its cell in this column is
-    /// empty.
+    /// A column that Slurm leaves empty for job steps, such as `User`. It is only used to recognise
+    /// steps if the table has no `JobID`.
     empty_for_steps: Column,
     state: Column,
     start: Column,
@@ -85,6 +87,7 @@ impl SlurmColumns {
         defaults: &JobKind,
     ) -> Result<Self, InvalidJobs> {
         // If `is_needed`, finds the first of `names` in the header and marks that column as used.
+        // `meaning` describes the column in the summary for the user.
         let mut take = |is_needed: bool, names: &[&str], meaning| {
             let names = if is_needed { names } else { &[] };
             names.iter().find_map(|name| header.take(&[name], meaning))
@@ -197,6 +200,7 @@ impl SlurmColumns {
             // Before Slurm 21.08, the suffix `c` or `n` marks the size as per CPU or per node.
             let multiplier = match text.chars().next_back() {
                 Some('c') => parsed.kind.cores,
+                // Assume one node if the count is missing, but fail if it is malformed.
                 Some('n') => nodes.or(row.text(self.nodes).is_empty().then_some(1))?,
                 _ => 1,
             };

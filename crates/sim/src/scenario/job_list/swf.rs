@@ -71,9 +71,9 @@ fn describe_fields(defaults: &JobKind) -> Vec<String> {
     header.describe()
 }
 
-/// Parses the job on one line, or returns `None` if it did not run. `positive_field` takes 1-based
-/// field numbers, in the order of `FIELD_NAMES`.
+/// Parses the job on one line, or returns `None` if it did not run.
 fn parse_job(fields: &[f64; FIELDS], defaults: &JobKind) -> Option<FoundJob> {
+    // SWF numbers its fields from 1, in the order of `FIELD_NAMES`.
     let positive_field = |field: usize| Some(fields[field - 1]).filter(|value| *value > 0.0);
     let run_time = seconds_to_span(positive_field(4)?)?;
     // Requested or else allocated processors.

@@ -183,7 +183,7 @@ pub(super) struct Columns {
     fails: Column,
     gpus: Column,
     after: Column,
-    /// The named inputs, outputs and site outputs.
+    /// The columns `inputs`, `outputs` and `site_outputs`. Each cell lists files as `NAME=SIZE`.
     files: [Column; 3],
 }
 
@@ -243,6 +243,7 @@ impl Columns {
         })
     }
 
+    /// Parses the settings that many jobs can share, such as the category and the resources.
     fn kind(&self, row: &Row, defaults: &JobKind) -> Result<JobKind, InvalidJobs> {
         let cores = row.value(self.cores, "a number of cores", parse_cores)?;
         let gpus = row.value(self.gpus, "a number of GPUs", parse_gpus)?;
@@ -278,6 +279,8 @@ impl Columns {
         self.after.is_some() || self.files.iter().any(Option::is_some)
     }
 
+    /// Parses the task IDs and file names that define a job's dependencies. Returns `None` if the
+    /// table has no columns for them.
     fn names(&self, row: &Row) -> Result<Option<Box<TaskNames>>, InvalidJobs> {
         if !self.has_graph() {
             return Ok(None);

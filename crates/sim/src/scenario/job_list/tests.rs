@@ -11,8 +11,9 @@ fn default_kind() -> JobKind {
     }
 }
 
-/// Parses a job list and formats each job as `ID CATEGORY CORES MEMORY: SUBMIT+RUN`, followed by
-/// its other settings.
+/// Parses a job list and formats each job. For example, `7 dock 4 1024: 10+60` is job 7 in the
+/// category `dock`, with 4 cores and 1024 bytes of memory. It is submitted at 10 s and runs for 60
+/// s. Any other settings follow, such as `gpus=2`.
 fn describe_jobs(text: &str) -> Vec<String> {
     let list = read("t", text, &default_kind()).expect("the job list is valid");
     let describe = |job: &ListedTask| {
@@ -129,6 +130,7 @@ JobID|JobName|User|Submit|Start|Elapsed|AllocCPUS|ReqMem|Timelimit|AllocTRES|Sta
 ";
     let expected = [
         "1 _a_b 4 1024: 0+86403 gpus=2 limit=172800 by first",
+        // `1Kc` is 1 KiB per core. The 60 s limit is raised to the recorded run time.
         "2_1 wrap 2 2048: 86460+71 limit=71 by second",
         "4 wrap 1 3072: 86460+0 by second",
     ];
@@ -152,6 +154,7 @@ JobID|JobName|User|Submit|Start|Elapsed|AllocCPUS|ReqMem|Timelimit|AllocTRES|Sta
 fn accounting_records_may_have_other_columns() {
     for text in [
         "JobIDRaw,ElapsedRaw,ReqCPUS,TimelimitRaw\n1,90,4,2\n1.extern,90,4,\n",
+        // The last row is a job step, because its `Timelimit` is empty.
         "Start|End|NCPUS|Timelimit\n2026-12-31T23:59:00|2027-01-01T00:00:30|4|02:00\n5|9|4|\n",
     ] {
         assert_eq!(describe_jobs(text), ["1 jobs 4 0: 0+90 limit=120"]);
@@ -170,6 +173,7 @@ fn accounting_records_may_have_other_columns() {
 
 #[test]
 fn a_job_log_gives_the_last_run_of_each_task_in_the_order_of_submission() {
+    // Task 10 fails and is rerun. The line of task 11 is incomplete.
     let text = "Seq\tHost\tStarttime\tJobRuntime\tSend\tReceive\tExitval\tSignal\tCommand\n\
         10\tw\t1790000000.1\t     0.500\t0\t0\t1\t0\t\"fit\t10\n\
         9\tw\t1790000000.0\t     2.000\t0\t7\t0\t0\tfit 9\n\

@@ -8,6 +8,7 @@ const ERRORS: &str = include_str!("errors.txt");
 
 #[test]
 fn each_error_has_its_message() {
+    // The first block is the file's introduction.
     let blocks = ERRORS.split("\n\n").skip(1);
     for block in blocks {
         let lines: Vec<String> = block

@@ -1,6 +1,8 @@
-//! An independent discrete-event model of the month-long Folding@Work run, which was used to
-//! calibrate the `folding-at-work` scenario. It has the scenario's workers and tasks, but no state
-//! machines and no network. A pilot is a batch job that runs one worker.
+//! An independent discrete-event model of Folding@Work, a published month-long protein folding run.
+//! The model was used to calibrate the `folding-at-work` scenario. It has the scenario's workers
+//! and tasks, but none of Muster's scheduling code and no network.
+//!
+//! A pilot is a batch job that runs one worker.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
@@ -34,7 +36,7 @@ enum ModelEvent {
     Begin { pilot: usize },
     /// The batch system evicts a pilot.
     Evict { pilot: usize },
-    /// A task ends. `run` is the pilot's `generation` when the task was assigned.
+    /// A task ends. The event is stale if the pilot's `generation` no longer equals `run`.
     Done { pilot: usize, run: u32 },
     /// The master notices that a task's worker has vanished.
     Missed { task: u64 },
@@ -42,6 +44,7 @@ enum ModelEvent {
 
 #[derive(Debug)]
 struct Pilot {
+    /// If the pilot is evicted before this time, the batch system queues it again.
     restarts_until: Time,
     /// Incremented on each assignment and eviction, so that stale `Done` events are ignored.
     generation: u32,
@@ -60,6 +63,7 @@ struct Month<'s> {
     pilots: Vec<Pilot>,
     /// Tasks to run again. The most recently lost task is assigned first, as a master does.
     retry_stack: Vec<u64>,
+    /// The highest task number that has been assigned.
     last_new_task: u64,
     assigned: u64,
     machines_used: BTreeSet<u64>,

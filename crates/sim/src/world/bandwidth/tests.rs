@@ -72,6 +72,7 @@ fn ten_fast_sites_share_the_link_of_their_master() {
     let sites: Vec<ChannelId> = (0..10).map(|_| bandwidth.add_channel(62_500_000)).collect();
     let transfer_to = |site: &ChannelId| (0, 1_000_000_000, path(&[master, *site]));
     let planned: Vec<PlannedTransfer> = sites.iter().map(transfer_to).collect();
+    // Each transfer gets a tenth of the master's 125 MB/s, so 1 GB takes 80 s.
     assert_eq!(ends(&mut bandwidth, &planned), [80_000_000; 10]);
 }
 
@@ -104,14 +105,15 @@ fn cancelled_transfer_frees_bandwidth() {
     bandwidth.cancel_transfer(Time(1_000_000), first, 1);
     assert!(bandwidth.has_changed());
     bandwidth.recompute_rates(Time(1_000_000));
+    // After 1 s, transfer 2 has 500 bytes left, which take 0.5 s at the full rate.
     assert_eq!(bandwidth.next_completion(), Some(Time(1_500_000)));
     assert_eq!(bandwidth.complete_transfers(Time(1_500_000)), [2]);
     assert_eq!(bandwidth.next_completion(), None);
 }
 
-/// Checks max-min fairness in random networks. No link may exceed its capacity. A transfer that is
-/// below its own rate limit must cross a saturated link, and must be among the fastest transfers on
-/// that link.
+/// Checks max-min fairness in random networks. No channel may exceed its capacity. A transfer that
+/// is below its own rate limit must cross a saturated channel, and must be among the fastest
+/// transfers on that channel.
 #[test]
 fn rates_are_max_min_fair() {
     let mut rng = Rng::new(5);
