@@ -20,8 +20,8 @@ pub(crate) use runner::run_result;
 /// The behaviour of a task in a chaos test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChaosTask {
-    /// Identifies the task to the checkers. Unique in the world, except that retries and
-    /// recomputations keep the ID.
+    /// Identifies the task to the checkers. Unique within one simulation, except that a retry or
+    /// recomputation of a task keeps the ID.
     pub task_uid: u64,
     /// The run time in microseconds. Some runs are stragglers and take ten times as long.
     pub run_time_us: u64,
@@ -38,8 +38,8 @@ pub struct ChaosTask {
     pub stall_permille: u64,
     pub on_signal: OnSignal,
     pub quirk: Quirk,
-    /// Whether the task is nondeterministic. If so, its first output and its outputs that stay at
-    /// the site have different contents in each run.
+    /// If set, the task's first output and its outputs that stay at the site have different
+    /// contents in each run.
     pub has_other_bytes: bool,
 }
 
@@ -66,11 +66,11 @@ pub enum Quirk {
     NeedsProgram,
 }
 
-/// A worker feature that some tasks require.
+/// A worker feature (a label that workers advertise) that some tasks require.
 pub(crate) const LICENCE: &str = "licence";
-/// A counted resource that some workers provide.
+/// The name of a custom resource, of which some workers provide a few units.
 pub(crate) const CARD: &str = "card";
-/// The name and total amount of a project-wide counted resource.
+/// The name and total units of a custom resource that all tasks of a project share.
 pub(crate) const SEATS: (&str, u32) = ("seat", 3);
 /// The exit code of a shell that does not find a command.
 pub const EXIT_NOT_FOUND: i32 = 127;
@@ -109,7 +109,8 @@ impl ChaosTask {
         }
     }
 
-    /// Removes the task's built-in failures and stalls.
+    /// Removes the task's quirk and its exits without progress, and limits its memory use to 400
+    /// MiB. Leaves `failure_permille` unchanged.
     pub fn make_reliable(&mut self) {
         (self.quirk, self.stall_permille) = (Quirk::None, 0);
         self.memory_bytes = self.memory_bytes.min(400 << 20);

@@ -1,9 +1,10 @@
 //! Observers that verify Muster's guarantees during a chaos test. They keep independent records
 //! instead of trusting the state of the simulated processes.
 //!
-//! A checker sees frames when they are sent and received, records when they become durable, and
-//! runs (attempts of a task on a worker) when they start and finish. Checkers verify safety
-//! properties; `chaos` verifies liveness.
+//! A checker sees frames (network messages) when they are sent and received, journal records when
+//! they become durable, and runs (attempts of a task on a worker) when they start and finish.
+//! Checkers verify safety properties; the `chaos` module verifies liveness. A *world* is one
+//! simulated system.
 
 #![expect(
     clippy::wildcard_enum_match_arm,
@@ -88,9 +89,9 @@ pub struct ActorsByRole {
     pub foremen: Vec<ActorId>,
     /// Each worker with its resources.
     pub workers: Vec<(ActorId, muster_proto::Resources)>,
-    /// The features of each worker.
+    /// The features of each worker: labels that tasks can require.
     pub features: BTreeMap<ActorId, BTreeSet<String>>,
-    /// The counted resources of each worker.
+    /// The custom resources of each worker, with their numbers of units.
     pub counted: BTreeMap<ActorId, muster_proto::counted::Counted>,
     /// The workers whose hosts lack the program that some tasks need.
     pub lacking_program: BTreeSet<ActorId>,
@@ -145,6 +146,7 @@ impl ActorsByRole {
     ) -> impl Iterator<Item = ActorId> {
         let master = self.masters.iter().find(|(_, id)| *id == master_id);
         let template = &task.template;
+        // The user may name hosts and sites on which the task must not run.
         let is_excluded = |actor: &ActorId| {
             let peer = &self.peers[actor.0];
             template.excluded.contains(&peer.name) || template.excluded.contains(&peer.site)
@@ -292,8 +294,8 @@ impl Checkers {
             .collect()
     }
 
-    /// Returns the files that a master keeps in case a failed task is retried. These are the task's
-    /// checkpoint, and any outputs of its predecessors that the task has not received yet.
+    /// Returns the files that a master keeps in case a failed task is retried: the task's
+    /// checkpoint, and the outputs that it was still waiting for from other tasks.
     pub fn kept_for_retries(&self, state: &DurableState) -> BTreeSet<muster_proto::Digest> {
         let mut kept = BTreeSet::new();
         for (_, failed) in state.failed.iter() {
@@ -308,6 +310,7 @@ impl Checkers {
                 .dependencies
                 .iter()
                 .filter(|dependency| dependency.output().is_some());
+            // The `family` of a task includes its retries and recomputations.
             for predecessor in
                 awaited.flat_map(|dependency| self.book.family(state.master, dependency.last))
             {
@@ -338,7 +341,7 @@ impl Checkers {
         }
     }
 
-    /// Returns the features that have taken effect.
+    /// Returns which product features, such as checkpoints, the test has exercised.
     pub fn coverage(&self) -> Coverage {
         self.features.coverage()
     }

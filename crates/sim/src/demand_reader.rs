@@ -16,13 +16,15 @@ pub struct DemandReader {
     pub remaining_capacity: u32,
     /// The pool's maximum size, if it is reported.
     pub limit: Option<muster_proto::wire::PoolLimit>,
-    /// The workers that should get no more tasks.
+    /// The names of the workers that the pool is retiring, which should get no more tasks.
     pub retiring: Vec<String>,
-    /// Whether the previous poll listed retiring workers. If so, an empty list must be sent too.
+    /// Whether the previous poll listed retiring workers. If so, the next poll sends the list even
+    /// if it is empty, to replace the old list.
     had_retiring: bool,
     /// The time between two polls.
     pub interval: Span,
     next_poll_at: Time,
+    /// The waiting tasks that each connected foreman or master last reported.
     waiting: BTreeMap<LinkId, Vec<WaitingTasks>>,
 }
 

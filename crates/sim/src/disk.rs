@@ -65,7 +65,7 @@ impl SimulatedJournal {
         self.records.push(record);
     }
 
-    /// Returns the last durable position.
+    /// Returns the position (log sequence number) of the last durable record.
     pub fn durable(&self) -> Lsn {
         Lsn(self.discarded + self.durable as u64)
     }
@@ -156,6 +156,7 @@ mod tests {
 
     #[test]
     fn a_crash_keeps_what_is_durable_and_any_prefix_of_the_rest() {
+        // How many crashes left 1, 2, 3 and 4 records.
         let mut kept = [0; 4];
         for seed in 0..200 {
             let mut journal = SimulatedJournal::default();

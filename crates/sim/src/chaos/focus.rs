@@ -63,8 +63,8 @@ impl Focus {
     }
 }
 
-/// Maximum number of draws, because a suitable value may not exist, for example a GPU share in a
-/// world without GPUs.
+/// The most draws that `redraw` makes. It must give up eventually, because a suitable value may not
+/// exist, for example a GPU share when no worker has a GPU.
 const DRAWS_MAX: usize = 1_000;
 
 /// The features that are triggered by operator actions.
@@ -87,15 +87,15 @@ pub const DEPENDENCY_FEATURES: &[Feature] = &[
     Feature::ChangedInput,
 ];
 
-/// Returns whether the faults of a world favour a feature.
+/// Returns whether the faults that a test injects favour a feature.
 pub fn faults_favour(feature: Feature, plan: &FaultPlan) -> bool {
     let injects = |fault_kind| {
         plan.weighted_kinds
             .iter()
             .any(|(kind, _)| *kind == fault_kind)
     };
-    // The fault phase must be long, because operators act only during that phase. Faults must be
-    // infrequent, because frequent faults keep tasks from running.
+    // Every feature needs a long period of fault injection, because the simulated operator acts
+    // only during that period. The faults must be infrequent, or tasks would hardly run.
     let allows_progress = plan.duration > Span::secs(180) && plan.mean_interval > Span::secs(4);
     allows_progress
         && match feature {
@@ -119,7 +119,7 @@ pub fn run_time_favours(feature: Feature, run_time_us: &u64) -> bool {
     }
 }
 
-/// Returns whether the settings of a submit favour a feature.
+/// Returns whether a template (the settings shared by tasks submitted together) favours a feature.
 pub fn template_favours(feature: Feature, template: &Template) -> bool {
     let mut outputs = template.outputs.iter();
     template.command != Command::Noop
@@ -129,9 +129,12 @@ pub fn template_favours(feature: Feature, template: &Template) -> bool {
             Feature::BackOff => template.checkpoint,
             Feature::TimeLimit => template.policy.wall_max.is_some(),
             Feature::Retries => template.policy.retries > 0,
+            // A second try follows an out-of-memory failure. So request at most 1 GiB here, while
+            // `program_favours` picks a program that uses more.
             Feature::SecondTry => template.resources.memory_bytes <= 1 << 30,
             Feature::Allocation => template.allocation != AllocationMode::Fixed,
             Feature::WorkerFeature => !template.features.is_empty(),
+            // `CARD` and `SEATS.0` are the names of the two custom resources in chaos tests.
             Feature::WorkerResource => template.counted.get(CARD) > 0,
             Feature::ProjectResource => template.counted.get(SEATS.0) > 0,
             Feature::GpuShare => template.gpu_share_milli > 0,
@@ -164,6 +167,7 @@ pub fn program_favours(feature: Feature, task: &ChaosTask) -> bool {
         Feature::SecondTry => task.memory_bytes > 1 << 30,
         Feature::LaterProcessor => task.quirk == Quirk::NeedsLateProcessor,
         Feature::Correction => task.quirk == Quirk::NeedsCorrection,
+        // The program must write different output each time it runs.
         Feature::ChangedInput => task.has_other_bytes,
         _ => true,
     }

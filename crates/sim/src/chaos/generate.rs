@@ -41,7 +41,7 @@ pub struct GeneratedWorld {
     pub total_work: Span,
     /// The run time of the longest task.
     pub longest_run: Span,
-    /// The features towards which the world is steered.
+    /// The pair of product features that this world is biased to exercise, if any.
     pub focus: Focus,
 }
 
@@ -66,6 +66,7 @@ impl fmt::Display for GeneratedWorld {
 
 /// Generates the world of a seed.
 pub fn generate_world(seed: u64, profile: &Profile) -> GeneratedWorld {
+    // `fork(n)` derives a separate random stream. The number only tells the streams apart.
     let mut rng = Rng::new(seed).fork(1);
     let focus = if profile.is_steered {
         Focus::of_seed(seed)
@@ -131,6 +132,7 @@ pub fn generate_world(seed: u64, profile: &Profile) -> GeneratedWorld {
 /// The maximum number of actors listed in a world's description.
 const DESCRIBED_ACTORS_MAX: usize = 40;
 
+/// Collects the actors of a world, and totals of their workload, while they are generated.
 #[derive(Debug, Default)]
 struct TopologyBuilder {
     actors: Vec<ActorSpec<RoleConfig>>,
@@ -194,6 +196,7 @@ impl TopologyBuilder {
                     site_grace: draw_site_grace(rng),
                     output_cache_bytes: *rng.pick(&[0, 200_000, 1 << 30, 1 << 30]),
                     resources: Counted::from_iter([SEATS]),
+                    // Every other master buffers only 16 bytes of undelivered stdout and stderr.
                     unsent_stream_bytes: (self.actors.len().is_multiple_of(2)).then_some(16),
                     location: 0,
                     take_over: None,
@@ -208,6 +211,7 @@ impl TopologyBuilder {
     /// Adds foremen below some of the masters, or below another foreman.
     fn foremen(&mut self, rng: &mut Rng, profile: &Profile) {
         for _ in 0..rng.between(profile.foremen_min, profile.foremen_max) {
+            // Nest always if the test focuses on nested foremen, and otherwise 30% of the time.
             let nested_permille = self.focus.prefer(&[Feature::NestedForeman], 1_000, 300);
             let under_foreman = !self.foremen.is_empty() && rng.permille(nested_permille);
             let parents = if under_foreman {
@@ -217,6 +221,8 @@ impl TopologyBuilder {
             };
             let config = RoleConfig::Foreman {
                 rules: SiteRules {
+                    // How much work the site takes in advance, to run while its master is
+                    // unreachable.
                     reserve: Span::secs(*rng.clone().pick(&[0, 60, 12 * 3_600])),
                     ..SiteRules::default()
                 },
@@ -235,7 +241,8 @@ impl TopologyBuilder {
     }
 
     /// Adds at least one worker to every master and foreman, so that every task can run. Each
-    /// master's first worker advertises `LICENCE`, a worker label that some tasks require.
+    /// master's first worker advertises `LICENCE`, a worker feature (label) that some tasks
+    /// require.
     fn add_workers(&mut self, rng: &mut Rng, profile: &Profile) {
         let parents: Vec<ActorId> = self.masters.iter().chain(&self.foremen).copied().collect();
         let extra_workers = rng.between(0, profile.workers_max);
@@ -280,8 +287,8 @@ impl TopologyBuilder {
             shape
         };
         let name = format!("worker{}", self.actors.len());
-        // A worker with `LICENCE` must be able to run every task, so give it enough of the counted
-        // resource `CARD`.
+        // Tasks request up to two units of the custom resource `CARD`. Workers with `LICENCE` get
+        // at least two, because they include each master's first worker, which must fit every task.
         let cards = if features.contains(LICENCE) {
             rng.between(2, 3)
         } else {

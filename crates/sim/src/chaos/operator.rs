@@ -48,6 +48,7 @@ const RESTORES_MAX: u64 = 2;
 impl Operator {
     /// Creates the operator of a world. One operator in five never acts.
     pub fn new(mut rng: Rng, focus: Focus) -> Operator {
+        // An interval of `1 << 30` seconds means never.
         let interval_s = *rng.pick(&[3, 6, 10, 20, 1 << 30]);
         let mean_interval = Span::secs(focus.prefer(OPERATOR_FEATURES, 3, interval_s));
         Operator {
@@ -99,6 +100,7 @@ impl Operator {
             return;
         }
         let actor = *self.rng.pick(&candidates);
+        // The ranges are chances in tenths: `0..3` is 30%.
         match (role, self.rng.below(10)) {
             (Role::Master, 0..3) | (Role::Foreman, 0) => compact(world, actor),
             // Never back up an empty journal: a master restored from it would be a different
@@ -168,8 +170,9 @@ impl Operator {
             return;
         }
         let backup = self.backups.get(&master).cloned();
-        // Pass in the highest epoch of any earlier take-over, which a real master learns from the
-        // catalog.
+        // Each start of a master has a number, its epoch. A master that takes over must choose an
+        // epoch above those of all earlier take-overs. A real master learns that bound from the
+        // catalog, so the simulation has to supply it here.
         let mut known_epoch = Epoch(2 * TAKE_OVER_EPOCHS * settings.location as u32);
         if let Some(earlier) = settings.take_over {
             known_epoch = known_epoch.max(earlier).max(last_epoch);
@@ -190,6 +193,8 @@ impl Operator {
         }
     }
 
+    /// Gives a foreman random site rules for up to 40 s, for example closing the site or banning a
+    /// user.
     fn restrict(&mut self, world: &mut ChaosWorld, foreman: ActorId) {
         let rng = &mut self.rng;
         let owner = || vec![OWNER.to_owned()];
@@ -264,7 +269,8 @@ fn draw_budget(rng: &mut Rng) -> Budget {
     }
 }
 
-/// Sets a foreman's rules, which persist across restarts. The `reserve` setting is left unchanged.
+/// Sets a foreman's rules, which persist across restarts. Keeps the existing `reserve` setting (how
+/// much work the site takes in advance).
 fn set_rules(world: &mut ChaosWorld, foreman: ActorId, mut new: SiteRules) {
     if let RoleConfig::Foreman { rules, .. } = world.role_config_mut(foreman) {
         new.reserve = rules.reserve;

@@ -32,8 +32,9 @@ fn t1_the_same_seed_gives_the_same_events() {
 /// Every pair of product features, such as checkpoints and retries, must be exercised together. For
 /// each pair that is not yet covered, runs seeds that are steered (biased) towards the pair.
 ///
-/// Normally both features must affect the same task. If one of them is rare, it is enough that both
-/// occur in the same simulation. `cargo xtask soak` makes no such exception.
+/// Normally both features must affect the same task (`Scope::Task`). If one of them is rare, it is
+/// enough that both occur in the same simulation (`Scope::World`). `cargo xtask soak` makes no such
+/// exception.
 #[test]
 fn steered_seeds_reach_every_feature_and_pair() {
     let profile = Profile::named("pairs").unwrap();
@@ -41,11 +42,13 @@ fn steered_seeds_reach_every_feature_and_pair() {
     let mut report = ChaosReport::default();
     for (first_seed, pair) in (0..).zip(FeaturePair::all()) {
         let is_rare = RARE_FEATURES.contains(&pair.0) || RARE_FEATURES.contains(&pair.1);
+        // A pair has an exclusion reason if its features cannot both affect one task.
         let scope = if is_rare || pair.exclusion_reason().is_some() {
             Scope::World
         } else {
             Scope::Task
         };
+        // Seed `n` is steered towards pair number `n % pair_count`.
         let mut seeds = (first_seed..).step_by(pair_count).take(SEEDS_PER_PAIR_MAX);
         while !report.coverage.contains(scope, pair) {
             let seed = seeds
@@ -63,6 +66,7 @@ fn many_seeds_with_all_faults_break_no_guarantee() {
     assert_seeds_pass(0..SEEDS, &Profile::default());
 }
 
+/// Continues with higher seeds where the other `many_seeds_` tests stop.
 #[test]
 fn many_seeds_beyond_the_first_break_no_guarantee() {
     for profile in ["default", "sites", "catalog", "standby"] {

@@ -59,7 +59,7 @@ impl Transcript {
         }
     }
 
-    /// Describes what a frame says about the tasks, if anything.
+    /// Describes what a frame (a network message) says about the selected tasks, if anything.
     fn describe_frame(&mut self, frame: &Frame, endpoints: [ActorId; 2]) -> Option<String> {
         let kind = frame.kind();
         if matches!(
@@ -100,10 +100,12 @@ impl Transcript {
         ))
     }
 
-    /// Describes what a master's record says about the tasks, if anything.
+    /// Describes what a master's journal record says about the selected tasks, if anything.
     #[expect(clippy::wildcard_enum_match_arm, reason = "frames show the rest")]
     fn describe_record(&self, record: &[u8]) -> Option<String> {
         let lines: Vec<(TaskId, String)> = match MasterEvent::decode(record).ok()? {
+            // To recompute a lost output, the master submits a task to itself. `first` is then the
+            // new task, and `sequence` is the ID of the original task.
             MasterEvent::Submitted(submitted)
                 if submitted.session == muster_master::RECOMPUTE_SESSION =>
             {
@@ -173,6 +175,7 @@ impl Transcript {
                 .map(|(task, attempt_no)| format!("{task}#{attempt_no}"))
                 .collect()
         };
+        // Compares only the task ID, whichever master the task belongs to.
         let is_selected_id = |task: &TaskId| {
             self.tasks
                 .iter()

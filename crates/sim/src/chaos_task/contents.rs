@@ -31,7 +31,7 @@ pub const SITE_DATA: &str = "data";
 #[derive(Debug)]
 pub struct Invocation<'a> {
     pub argv: &'a Argv,
-    /// The environment and the settings.
+    /// The settings shared with other tasks, including the environment variables.
     pub template: &'a Template,
     /// The inputs and the software, by their names.
     pub files: Vec<(RelPath, FileRef)>,
@@ -42,6 +42,8 @@ pub struct Invocation<'a> {
 impl Invocation<'_> {
     /// Collects the command and the files in a run's sandbox.
     pub(super) fn of(run: &SimulatedRun) -> Invocation<'_> {
+        // `made_inputs` are outputs of other tasks. If one arrives only as an archive (`pack`), the
+        // archive counts as the input file.
         let packed = run
             .made_inputs
             .iter()
@@ -108,11 +110,13 @@ impl WrittenFiles {
             files.clear();
         }
         let state = files.iter().find(|(file, _)| file.name.as_str() == STATE);
+        // Read the step count from the state file's digest, or else from standard output.
         let steps = state.map_or(printed_steps, |(state, _)| decode(state.file).1);
         WrittenFiles {
             steps,
             invocation_hash: hash_invocation(run),
             copied_input: choose_copied_input(run),
+            // `snapshot` sets `layout` only to record a deletion.
             has_deleted_input: checkpoint.layout.is_some(),
             files,
             stdout,
@@ -203,7 +207,8 @@ impl WrittenFiles {
     }
 }
 
-/// Returns whether the contents of this output may differ from run to run.
+/// Returns whether the contents of this output may differ from run to run. `o0` is a task's first
+/// output.
 pub fn may_vary(output: &ReturnedFile) -> bool {
     output.location == OutputLocation::Site || output.name.as_str() == "o0"
 }
@@ -263,8 +268,8 @@ fn choose_copied_input(run: &Invocation<'_>) -> Option<FileRef> {
         .iter()
         .filter(|(name, _)| is_filter && name.as_str() != SITE_DATA);
     files
-        // A file that a task produced has a small step count, so it sorts first. Other digests are
-        // random.
+        // Files that tasks produced sort first, because their digests store a small step count.
+        // Other digests are random, so their "step count" is almost surely above 255.
         .min_by_key(|(name, file)| (decode(*file).1 > u64::from(u8::MAX), name, file.digest))
         .map(|(_, file)| *file)
 }

@@ -63,8 +63,9 @@ pub(crate) fn run_result(run: &SimulatedRun) -> RunResult {
     };
     written.advance_to(exit.steps);
     if exit.result.is_ok() && task.has_other_bytes {
-        // Mix in the start time, because a speculative run has the same attempt number as its
-        // original.
+        // Every run must write different contents. `rng` is not enough, because it is seeded by the
+        // attempt number, which a speculative duplicate shares with the original run. So also mix
+        // in the start time.
         written.vary_outputs(rng.next() ^ run.started.0);
     }
     let is_interrupted = matches!(
@@ -80,6 +81,7 @@ pub(crate) fn run_result(run: &SimulatedRun) -> RunResult {
         }
     };
     RunResult {
+        // `run.checkpoint` is `None` for a task that does not use checkpoints.
         interruption: (is_interrupted && run.checkpoint.is_some()).then(|| {
             Box::new(Interruption {
                 checkpoint: checkpoint(),

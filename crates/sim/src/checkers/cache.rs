@@ -32,7 +32,10 @@ use crate::checkers::{ActorsByRole, Findings};
 pub struct CacheChecker {
     foremen: BTreeSet<ActorId>,
     workers: BTreeSet<ActorId>,
+    /// The templates (settings and inputs shared by many tasks) that each actor has received.
     templates: BTreeMap<(ActorId, MasterId, TemplateId), Arc<Template>>,
+    /// The highest epoch that each actor has seen from each master. A master's epoch grows with
+    /// every restart, and assignments from older epochs are ignored.
     epochs: BTreeMap<(ActorId, MasterId), Epoch>,
     leases: BTreeMap<(ActorId, TaskKey), Lease>,
     /// Actors whose disk has been full. They may delete the inputs of waiting leases and fetch them
@@ -53,6 +56,7 @@ pub struct CacheChecker {
     assigned_attempts: BTreeSet<(ActorId, AttemptId)>,
     /// The inputs and checkpoints of the attempts that a foreman may restart without its master.
     restart_files: BTreeMap<(ActorId, TaskKey), Vec<Digest>>,
+    /// The labels that each worker advertises, and that tasks can require.
     features: BTreeMap<ActorId, BTreeSet<String>>,
     /// Files of results that no parent has acknowledged.
     results: BTreeMap<(ActorId, AttemptId), Vec<Digest>>,
@@ -115,6 +119,7 @@ impl CacheChecker {
         actor: ActorId,
         held: &BTreeMap<Digest, u64>,
     ) -> BTreeMap<Digest, u64> {
+        // The smallest possible key, at which the entries of `actor` begin.
         let first_task = TaskKey {
             master: MasterId(0),
             task: TaskId(0),
@@ -278,6 +283,8 @@ impl CacheChecker {
             self.terminating_actors.insert(actor);
         }
         match action {
+            // The default rules lift all restrictions. The `reserve` setting is no restriction, so
+            // the comparison ignores it.
             OperatorAction::SetRules(rules)
                 if **rules
                     == (SiteRules {
@@ -307,6 +314,8 @@ impl CacheChecker {
         }
     }
 
+    /// Applies a record of a foreman's journal. `Spooled` and `Released` add and remove results;
+    /// `Kept` and `Freed` add and remove outputs that stay at the site.
     fn record_durable(&mut self, actor: ActorId, record: &[u8]) {
         match SpoolEvent::decode(record) {
             Ok(SpoolEvent::Released(attempts)) => {
@@ -323,8 +332,9 @@ impl CacheChecker {
                     self.site_outputs.remove(&(actor, master, digest));
                 }
             }
-            // Track the result again, because it may have been reported a second time before its
-            // release became durable.
+            // The result was already added when it was reported. Add it again for this order of
+            // events: the foreman releases a result, a child reports it a second time, and only
+            // then does the `Released` record become durable and remove it here.
             Ok(SpoolEvent::Spooled(results)) => {
                 for result in results {
                     self.result_held(actor, result.attempt, &result.ran);
@@ -346,6 +356,8 @@ impl CacheChecker {
         }
     }
 
+    /// Records the inputs and checkpoints of a foreman's reserve: the tasks that it may start while
+    /// its master is unreachable.
     fn track_restart_files(&mut self, actor: ActorId, master: MasterId, event: ReserveEvent) {
         if let ReserveEvent::Added(batch) = event {
             for task in &batch.tasks {
@@ -492,8 +504,8 @@ impl CacheChecker {
             let Some(template) = self.templates.get(&(to, assign.master, task.template)) else {
                 continue;
             };
-            // The receiver may refuse the lease. For example, a foreman keeps an adopted attempt
-            // instead if that attempt has made much progress.
+            // The receiver may refuse the lease if a child already runs the task, if the receiver
+            // accepts no work, or if it lacks a label that the task requires.
             let may_be_refused = self.reported_running.remove(&(to, key))
                 || self.refusing_actors.contains(&to)
                 || self.terminating_actors.contains(&to)

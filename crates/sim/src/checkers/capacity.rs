@@ -1,5 +1,5 @@
 //! Checks that the attempts running on a worker never exceed its cores, memory, disk, GPUs or
-//! user-defined counted resources.
+//! counted resources (custom resources with a number of units, such as licences).
 
 use std::collections::BTreeMap;
 
@@ -90,6 +90,8 @@ impl CapacityChecker {
             .iter()
             .all(|(gpu, used)| *gpu < shape.gpus && *used <= WHOLE_GPU);
         let available = self.counted.get(&worker).cloned().unwrap_or_default();
+        // `times_in` is how many times the used units fit into the available units, so 0 means that
+        // too many are in use.
         (!total.fits(shape) || !gpus_fit || counted.times_in(&available) == 0).then(|| {
             format!("has {shape} {available} and runs {total} {counted} on the GPUs {gpu_use:?}")
         })

@@ -23,6 +23,7 @@ pub(super) fn check(
     else {
         return;
     };
+    // The number of tasks whose submission this master has confirmed to users.
     let Some(acknowledged) = facts
         .actors
         .master_id_of(*from)

@@ -34,13 +34,13 @@ features! {
     SecondTry,
     /// An attempt runs on a newer CPU after an earlier attempt got SIGILL.
     LaterProcessor,
-    /// A first attempt is sized by the measured usage of its category.
+    /// A first attempt's resource request is derived from the measured usage of similar tasks.
     Allocation,
-    /// A run needs a feature that some worker lacks.
+    /// A run requires a worker label that some worker lacks.
     WorkerFeature,
-    /// A run occupies a counted resource of its worker.
+    /// A run uses units of a custom resource that its worker provides.
     WorkerResource,
-    /// A run occupies a counted resource of its project.
+    /// A run uses units of a custom resource that its whole project shares.
     ProjectResource,
     /// A run uses a fraction of a GPU.
     GpuShare,
@@ -68,7 +68,7 @@ features! {
     Recomputation,
     /// A run reads an output that was recomputed with different contents.
     ChangedInput,
-    /// A run takes the last slot that `-j` allows.
+    /// A run takes the last slot that the user's concurrency limit (`-j`) allows.
     JobLimit,
     /// A run has `--delay`, and starts less than twice that delay after the previous run.
     Delay,
@@ -84,7 +84,8 @@ features! {
     Retry,
     /// The task is retried with corrected inputs.
     Correction,
-    /// The task is leased while another child of its master is drained.
+    /// The task is leased while its master gives no work to some other site or worker, because of a
+    /// drain request.
     Drain,
     /// A run is ended by `site stop --now`.
     SiteStop,
@@ -106,7 +107,7 @@ features! {
     LeaseAhead,
 }
 
-/// A set of features.
+/// A set of features, with one bit per feature.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FeatureSet(u64);
 
@@ -173,7 +174,7 @@ impl Coverage {
         }
     }
 
-    /// Returns the features and the allowed pairs that were not reached.
+    /// Returns the features and the possible pairs that were not reached.
     pub fn missing(&self, scope: Scope) -> Vec<FeaturePair> {
         let is_allowed =
             |pair: &FeaturePair| scope == Scope::World || pair.exclusion_reason().is_none();

@@ -17,11 +17,12 @@ use crate::checkers::{Facts, Findings};
 #[derive(Debug, Default)]
 pub struct DurabilityChecker {
     durable_results: BTreeSet<(ActorId, AttemptId)>,
-    /// The run time in each attempt's last durable checkpoint, keyed by `(foreman, attempt)`. Has
-    /// entries only for attempts that the foreman may restart without its master.
+    /// How much run time each attempt's last durable checkpoint covers, keyed by `(foreman,
+    /// attempt)`. Has entries only for the foreman's *reserve*: the attempts that it may start or
+    /// restart without its master.
     durable_checkpoints: BTreeMap<(ActorId, AttemptId), Span>,
-    /// The checkpointed run time in each interrupted attempt's report, keyed by `(foreman, child,
-    /// attempt)`.
+    /// When a child reports an interrupted attempt, how much run time its checkpoint covers. Keyed
+    /// by `(foreman, child, attempt)`.
     reported_checkpoints: BTreeMap<(ActorId, ActorId, AttemptId), Span>,
 }
 
@@ -100,8 +101,8 @@ impl DurabilityChecker {
         }
     }
 
-    /// Checks that a master reports only tasks and outcomes that are in `facts.book`, and therefore
-    /// durable.
+    /// Checks that a master reports only durable tasks and outcomes. `facts.book` lists these,
+    /// because it is built from the master's durable journal records.
     fn check_frame(
         &self,
         facts: Facts<'_>,

@@ -53,8 +53,8 @@ impl FailureChecker {
         match failure {
             WriteFailure::NotAllowed => self.restricted_sites.contains(&place.site),
             WriteFailure::CacheFull => self.full_sites.contains(&place.site),
-            // Justified if the other task has the same destination, which happens when a user
-            // resubmits a task that is still open.
+            // The site refused because another task has written to `place`. That task must have the
+            // same destination, which happens when a user resubmits an unfinished task.
             WriteFailure::WrittenBy(task) if task != key.task => {
                 let other = facts.book.get(TaskKey { task, ..key });
                 // An unknown writer is acceptable if the master was restored from a backup. The
@@ -155,6 +155,7 @@ impl FailureChecker {
             entry.failures.len() == usize::from(entry.description.template.policy.retries);
         let is_justified = match failure {
             Failure::Cancelled => self.is_cancelled(key),
+            // The task needs at least `KILLS_MIN` attempts, and as many faults to explain them.
             Failure::LostTooOften => {
                 outcome
                     .attempts
@@ -165,6 +166,8 @@ impl FailureChecker {
             Failure::OutputGone(producer, output) => {
                 is_output_gone(facts.book, key, *producer, output)
             }
+            // An input from a site's own data directories may be missing only after the master was
+            // restored from a backup.
             Failure::InputMissing(name) if name.as_str() == SITE_DATA => {
                 facts.book.is_restored(key.master)
             }
@@ -236,8 +239,8 @@ fn is_dependency_unmet(book: &TaskBook, key: TaskKey, entry: &BookedTask, other:
                     ..key
                 })
             });
-            // The dependency is unmet if it needs a failure and the other task succeeded, or the
-            // reverse.
+            // Compare by `uid`, which a task shares with its retries. The dependency is unmet if it
+            // needs a failure and the other task succeeded, or the reverse.
             tasks.any(|task| task.uid() == other)
                 && dependency.kind != DependencyKind::Ended
                 && is_done == (dependency.kind == DependencyKind::Failed)
@@ -251,9 +254,11 @@ fn is_output_gone(book: &TaskBook, key: TaskKey, producer: TaskId, output: &RelP
         || recomputation_failed(book, key, producer)
 }
 
-/// Returns whether an output was deliberately deleted, which happens in two ways. The master may
-/// evict the output from its cache. Or the output is stored at a site, which deletes it once its
-/// first readers have ended.
+/// Returns whether an output may have been deleted on purpose. There are two cases:
+///
+/// - The master has evicted the output from its cache.
+/// - The output was stored at a site, its outcome was delivered, and another task has received it
+///   as an input. The site deletes such a file when the tasks that read it have ended.
 fn is_output_deleted(book: &TaskBook, producer: TaskKey, output: &RelPath) -> bool {
     let Some(BookedTask {
         outcome:
@@ -285,8 +290,8 @@ fn recomputation_failed(book: &TaskBook, key: TaskKey, producer: TaskId) -> bool
         .any(|task| task.origin == Origin::Recomputation && task.is_done() == Some(false))
 }
 
-/// Returns the minimum memory that a task must be given before it may fail as out of memory: twice
-/// its request, limited by the smallest worker.
+/// Returns the memory that a task must be given before it may fail as out of memory. For example, a
+/// task that requested 2 GiB must get twice that, or 3 GiB if the smallest worker has only 3 GiB.
 fn min_memory_before_failure(actors: &ActorsByRole, entry: &BookedTask) -> u64 {
     let requested =
         Some(entry.description.template.resources.memory_bytes).filter(|bytes| *bytes > 0);

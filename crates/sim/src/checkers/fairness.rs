@@ -4,9 +4,10 @@
 //! wait, each is entitled to an equal share of the cores that these masters use in total.
 //!
 //! The time until a waiting master starts its next task is also bounded. Let a "round" be the run
-//! time of the longest task. A master can get one round ahead of the others. Each other master then
-//! needs one round to catch up, and one more for its last tasks to finish. The bound is therefore
-//! two rounds per master, plus some slack.
+//! time of the longest task. Master A may fill all workers for one round, and then has used more
+//! than its share. Master B may now start tasks for one round to catch up, and B's last tasks take
+//! another round to finish. The same holds for every other master, so the bound on A's wait is two
+//! rounds per master, plus some slack.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,6 +25,7 @@ pub struct FairnessChecker {
     actors: ActorsByRole,
     /// The millicores that each running attempt uses.
     running: BTreeMap<AttemptId, u64>,
+    /// The time up to which core time has been added to `masters`.
     counted_until: Time,
     /// How long a waiting master may go without any of its tasks starting.
     start_wait_max: Span,
@@ -72,6 +74,7 @@ impl FairnessChecker {
     /// Creates a checker for masters whose runs take at most `longest_run` each.
     pub fn new(actors: &ActorsByRole, longest_run: Span) -> Self {
         let masters = actors.masters.iter();
+        // A round also includes the work that a worker may have queued in advance.
         let round = longest_run.0 + PREFETCH_MAX.0;
         Self {
             masters: masters

@@ -32,14 +32,15 @@ pub struct FeatureTracker {
     /// When a task of each submit with `--delay` last started. The key is the category name, which
     /// is unique to the submit.
     last_starts: BTreeMap<String, Time>,
+    /// Each master's current epoch, a number that grows with every restart.
     epochs: BTreeMap<MasterId, Epoch>,
-    /// The tasks that were open when each master's journal was compacted.
+    /// The tasks that were open (had no outcome) when each master's journal was compacted.
     open_at_compaction: BTreeMap<ActorId, Vec<TaskKey>>,
     /// Attempts that a parent has asked to stop with a `Vacate` frame.
     vacated: BTreeSet<AttemptId>,
-    /// Attempts that were leased before their predecessors had ended. This cannot be inferred
-    /// later, because restoring a master from a backup can make a finished predecessor unfinished
-    /// again.
+    /// Attempts that were *leased ahead*: assigned while the tasks that they depend on were
+    /// unfinished. An unfinished predecessor at the start of a run does not prove this, because the
+    /// predecessor's outcome may have been lost when the master was restored from a backup.
     leased_ahead: BTreeSet<AttemptId>,
 }
 
@@ -86,6 +87,7 @@ impl FeatureTracker {
             ..
         } = observation
         {
+            // An assignment lists only the dependencies that are not met yet.
             let ahead = (assign.tasks.iter()).filter(|task| !task.body.dependencies.is_empty());
             (self.leased_ahead).extend(
                 ahead.map(|task| AttemptId::new(assign.master, task.task, task.attempt_no)),
@@ -263,6 +265,7 @@ impl FeatureTracker {
             .and_then(|(_, run)| run.stop_after)
             .is_some_and(|stop_after| stop_after <= ran.measured.wall);
         // A task that asks for a restart without having saved any progress causes a back-off.
+        // `ran.staying()` lists the outputs that stay at the site.
         let feature = match ran.result {
             Err(Failure::TimeLimit) => Feature::TimeLimit,
             Err(Failure::Exit(EXIT_CODE_RESTART)) if ran.checkpoint().is_none() => Feature::BackOff,
@@ -363,6 +366,7 @@ impl FeatureTracker {
         if outcome.is_cancelled() {
             self.add(facts, key, Feature::Cancel);
         }
+        // Adoption: the master accepts the result of an attempt from before its restart.
         if let OutcomeKind::Ran { attempt_no, .. } = outcome.kind
             && attempt_no.epoch < self.epochs[&key.master]
         {
@@ -484,6 +488,7 @@ fn features_from_history(
             exhausted_limit.is_none() && run.resources != entry.description.template.resources,
         ),
         (
+            // After a SIGILL, a newer CPU is added to the worker labels that the task requires.
             Feature::LaterProcessor,
             run.template.features.len() > entry.description.template.features.len(),
         ),

@@ -1,6 +1,9 @@
 //! Checks that a task does not fail for a missing program if another host could run it (guarantee
-//! S2). Also checks that a task is moved between hosts no more often than documented, and that
-//! `--exclude` is obeyed.
+//! S2).
+//!
+//! When a host lacks the program, the task is *moved*: it runs again on another host without using
+//! up a retry. This module also checks the limit of `MOVES_MAX` moves, and that no task runs on a
+//! host or site that its user named in `--exclude`.
 
 use std::collections::BTreeMap;
 
@@ -116,7 +119,8 @@ impl HostFaultChecker {
                     "{key} fails after {runs} run(s) without its program; worker {worker} has it"
                 )
             }
-            // Allow one run per try, `moves_max` moves, and as many moves again per loss.
+            // No worker has the program, and the task ran too often. It may run once per try and
+            // once per move. Each loss resets the count of moves, and so allows `moves_max` more.
             None if runs > tries + moves_max * (losses + 1) => {
                 format!("{key} has run {runs} times, although no host has its program")
             }

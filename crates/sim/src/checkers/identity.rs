@@ -35,7 +35,9 @@ impl IdentityChecker {
             } => self.check_template_ids(assign, findings),
             Observation::RunStarted { actor, run } => {
                 let attempt = run.attempt;
-                // Trust the `task_uid` in the arguments, because the `ledger` checker verifies it.
+                // Look up what the user submitted by `task_uid`, a unique number that the test puts
+                // in each task's arguments. The `ledger` checker verifies that the number belongs
+                // to this task.
                 let mut submissions = facts
                     .book
                     .descriptions(ChaosTask::from_argv(&run.argv).task_uid);
@@ -80,7 +82,7 @@ impl IdentityChecker {
 }
 
 /// Returns whether a run matches the submitted task. Ignores the fields that the master chooses:
-/// resources, CPU level and capabilities.
+/// resources, CPU level and required capabilities (`body_needs`).
 fn matches_submission(submission: &SentTask, run: &SimulatedRun) -> bool {
     let mut expected = Template {
         resources: run.template.resources,
@@ -88,7 +90,8 @@ fn matches_submission(submission: &SentTask, run: &SimulatedRun) -> bool {
         submitter: submission.submitter.clone(),
         ..Template::clone(&submission.template)
     };
-    // Workers never see project-wide resources, because only the master counts them.
+    // Remove the request for the project-wide resource `SEATS`. Only the master counts that
+    // resource, so workers never see it.
     expected.counted.set(SEATS.0, 0);
     expected.features.extend(
         run.template
@@ -100,6 +103,7 @@ fn matches_submission(submission: &SentTask, run: &SimulatedRun) -> bool {
     if let Some(submitted) = &run.template.submitted_options
         && submitted.priority == Some(expected.policy.priority)
     {
+        // The user has updated the task, and `submitted_options` holds its original settings.
         // Accept a changed priority, the only setting that simulated users update.
         // `chaos/tests/control.rs` checks that updates take effect.
         expected.policy.priority = run.template.policy.priority;

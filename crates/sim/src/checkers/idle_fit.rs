@@ -2,7 +2,8 @@
 //! (guarantee S1).
 //!
 //! The check applies only while no fault is injected. It skips tasks that may need more than a free
-//! slot: tasks with predecessors, limits, GPUs, counted or learned resources, or site data.
+//! slot: tasks with predecessors, concurrency or rate limits, GPUs, custom resources, automatically
+//! sized requests, or inputs stored at a site.
 //!
 //! If a worker has run long tasks, the scheduler may rate the worker as slow and deliberately leave
 //! it idle. The bound for each worker is therefore extended by twice the duration of the worker's
@@ -28,8 +29,9 @@ pub(super) struct IdleFitChecker {
     last_activity: BTreeMap<ActorId, Time>,
     /// The two longest runs of each worker, in ascending order.
     longest_runs: BTreeMap<ActorId, [Span; 2]>,
-    /// The categories in which a task failed for a reason other than a missing program. These
-    /// categories are skipped, because the scheduler may wrongly blame hosts for the failures.
+    /// The categories (named groups of similar tasks) in which a task failed for a reason other
+    /// than a missing program. These categories are skipped, because the scheduler may wrongly
+    /// blame hosts for the failures.
     failing_categories: BTreeSet<(MasterId, String)>,
 }
 
@@ -44,6 +46,7 @@ impl IdleFitChecker {
                 result,
             } => {
                 let longest = self.longest_runs.entry(*actor).or_default();
+                // A longer run replaces the shorter of the two.
                 longest[0] = longest[0].max(result.measured.wall);
                 longest.sort_unstable();
                 let is_task_failure =

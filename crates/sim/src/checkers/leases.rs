@@ -7,9 +7,10 @@
 //! - during the grace period after a disconnect, and
 //! - after a master's restart, until the child's inventory (its list of attempts) has arrived.
 //!
-//! The checker rebuilds each parent's table of leases from the frames that it observes. A second
-//! lease of a held task is at first only a suspected conflict, because the cancellation of the
-//! first lease may still be waiting for the parent's journal.
+//! The checker rebuilds each parent's table of leases from the frames that it observes. A parent
+//! may queue a frame (at `queued_at`) and send it only after a journal sync. So a second lease of a
+//! held task is at first only a suspected conflict: the cancellation of the first lease may still
+//! be queued.
 //!
 //! A task is "leased ahead" if it is leased before its predecessors (the tasks that it depends on)
 //! have ended.
@@ -40,7 +41,8 @@ pub struct LeaseChecker {
     /// The successors that were leased ahead, keyed by `(parent, predecessor)`.
     successors: BTreeMap<(ActorId, TaskKey), BTreeSet<TaskKey>>,
     suspects: Vec<SuspectedConflict>,
-    /// Templates whose tasks may be aborted as stragglers at any time.
+    /// The templates (settings shared by a batch of tasks) that allow stragglers to be aborted.
+    /// Their tasks are not checked, because they may be aborted and leased again at any time.
     fast_abort_templates: BTreeSet<(MasterId, TemplateId)>,
 }
 
@@ -52,8 +54,8 @@ struct HeldAttempt {
     leased_at: Time,
     /// After the child's link is lost, the earliest time at which the task may be leased again.
     grace_ends_at: Option<Time>,
-    /// When the parent learnt of the attempt from an inventory. If the parent crashes soon
-    /// afterwards, it forgets the attempt again.
+    /// When the parent *adopted* the attempt, that is, learnt of it from an inventory. If the
+    /// parent crashes before that is in its journal, it forgets the attempt again.
     adopted_at: Option<Time>,
     /// Whether another child's inventory shows the same task as started. The parent may then
     /// already be cancelling this attempt.
@@ -374,7 +376,8 @@ impl LeaseChecker {
         let Some(linked_at) = self.linked_since.get(&(parent, child)).copied() else {
             return;
         };
-        // A lease from before the reconnect has ended if a settled inventory omits it.
+        // `settled` means that the inventory lists everything that the child holds. A lease from
+        // before the reconnect that it omits has therefore ended.
         if inventory.settled {
             self.held.retain(|(lease_parent, key), lease| {
                 let predates_link =

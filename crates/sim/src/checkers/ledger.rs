@@ -38,9 +38,10 @@ pub struct OutcomeChecker {
     /// The master may lease such an attempt without knowing that the site has already run it. The
     /// lease is allowed, but the site must not run the attempt again.
     reserve_attempts: BTreeSet<(ActorId, AttemptId)>,
-    /// The outputs that are delivered to a user. Other outputs may stay at their sites.
+    /// The result files that masters download, to deliver them to users (`RunResult::travelling`).
     result_files: BTreeSet<Digest>,
-    /// The outputs that may stay at their sites. A checkpoint may also contain these files.
+    /// The outputs that may stay at their sites (`RunResult::staying`). Such a file can also be in
+    /// `result_files`, as part of a checkpoint.
     site_files: BTreeSet<Digest>,
 }
 
@@ -57,6 +58,8 @@ impl OutcomeChecker {
     /// user.
     pub fn unfinished(&self, book: &TaskBook, master: MasterId) -> Vec<TaskKey> {
         let unfinished = book.tasks_of(master).filter(|(key, entry)| {
+            // No user waits for the outcome of a batch job, or of a task that the master ran to
+            // recompute a lost output.
             let has_user = entry.origin != Origin::Recomputation
                 && entry.description.template.batch_job.is_none();
             entry.outcome.is_none() || has_user && !self.delivered.contains(key)
@@ -64,7 +67,8 @@ impl OutcomeChecker {
         unfinished.map(|(key, _)| key).collect()
     }
 
-    /// Returns the outputs that are delivered to a user.
+    /// Returns the result files that are delivered to a user, without those that may stay at a
+    /// site.
     pub fn result_files(&self) -> impl Iterator<Item = &Digest> {
         self.result_files.difference(&self.site_files)
     }
@@ -298,8 +302,8 @@ impl OutcomeChecker {
     ) {
         for assigned in &assign.tasks {
             let attempt = AttemptId::new(assign.master, assigned.task, assigned.attempt_no);
-            // Exempt speculative runs, which share the attempt number of an original that may just
-            // have ended.
+            // Exempt tasks with speculation. A duplicate of a slow run is leased under the same
+            // attempt number, and the original run may just have ended.
             let may_speculate =
                 (book.get(attempt.key)).is_some_and(|task| task.description.template.speculation);
             let was_reserved = self.reserve_attempts.remove(&(to, attempt));
@@ -391,7 +395,7 @@ fn check_sent_outcome(
     }
 }
 
-/// Checks that a master leases only open tasks.
+/// Checks that a master leases only tasks that have no outcome yet.
 fn check_assign(book: &TaskBook, assign: &Assign, queued_at: Time, findings: &mut Findings<'_>) {
     for assigned in &assign.tasks {
         let key = TaskKey {

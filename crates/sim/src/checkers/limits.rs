@@ -1,6 +1,7 @@
 //! Checks that the attempts of a submit (tasks submitted together) obey its concurrency limit
-//! (`-j`) and start interval (`--delay`), including retries and speculative attempts. Also checks
-//! that attempts stay within `SEATS`, a project-wide counted resource given as `(name, capacity)`.
+//! (`-j`) and start interval (`--delay`), including retries and speculative duplicates. Also checks
+//! the use of seats, a custom resource that a whole project shares: `SEATS.0` is its name and
+//! `SEATS.1` its capacity.
 //!
 //! A master cannot control an attempt that it has cancelled or whose link is lost. An attempt is
 //! therefore counted only while the master and all foremen in between know about the attempt.
@@ -20,7 +21,8 @@ use crate::checkers::{Facts, Findings};
 pub struct LimitChecker {
     /// The leases, by the child that holds them.
     leases: BTreeMap<(ActorId, AttemptId), Lease>,
-    /// The last start of each submit, by master and category. Each submit has its own category.
+    /// The last start of each submit, by master and category name. The test gives each submit its
+    /// own category, so the name identifies the submit.
     last_starts: BTreeMap<(MasterId, String), (AttemptId, Time)>,
     suspects: Vec<Suspect>,
 }
@@ -122,8 +124,9 @@ impl LimitChecker {
                     let template = facts
                         .book
                         .get(attempt.key)
-                        // A recomputed task inherits the limits through `template.submit`. Skip the
-                        // task if that field is unset, as with older clients.
+                        // A task that recomputes a lost output shares the original task's limits
+                        // through the submit ID in `template.submit`. Skip it if there is no such
+                        // ID, as with older clients.
                         .filter(|entry| {
                             entry.origin != Origin::Recomputation
                                 || entry.description.template.submit.is_some()
@@ -229,9 +232,9 @@ impl LimitChecker {
     ) -> Vec<AttemptId> {
         let mut known: Vec<AttemptId> = Vec::new();
         for (worker, run) in facts.runs.running().filter(|(_, run)| predicate(run)) {
-            // Count a run from a reconnected worker only if the worker's inventory arrived before
-            // the new lease. Count such an attempt only once, because an inventory does not show
-            // that an attempt has a speculative copy.
+            // The master learns of a reconnected worker's runs from its inventory, so these runs
+            // count only if the inventory arrived before `leased_at`. Two speculative copies of
+            // such an attempt count as one, because an inventory does not show that there are two.
             let is_counted = |lease: Lease| {
                 !lease.is_listed || lease.since < leased_at && !known.contains(&run.attempt)
             };

@@ -1,5 +1,8 @@
-//! Checks that tasks run only after their predecessors (guarantee M10), even if the master leases
-//! them to a site before the predecessors have ended (guarantee F8).
+//! Checks that tasks run only after their predecessors (guarantee M10). This must hold even if the
+//! master *leases them ahead*, that is, to a site before the predecessors have ended (guarantee
+//! F8).
+//!
+//! The `TaskBook` (`book`) lists the tasks and outcomes that masters have made durable.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +23,8 @@ use crate::checkers::{Facts, Findings, TaskBook};
 pub struct OrderChecker {
     last_starts: BTreeMap<AttemptId, Time>,
     first_successes: BTreeMap<AttemptId, Time>,
-    /// The `task_uid`s of the tasks whose successful result a foreman has made durable.
+    /// The tasks whose successful result a foreman has made durable in its journal (its spool).
+    /// Holds each task's `uid`, a number that the task shares with its retries.
     durable_at_site: BTreeSet<u64>,
 }
 
@@ -79,8 +83,8 @@ impl OrderChecker {
         }
     }
 
-    /// Checks that an accepted attempt started after the accepted attempts of its predecessors
-    /// finished.
+    /// Checks the attempt whose result became a task's outcome. It must have started after the
+    /// successful attempt of each predecessor finished.
     pub(super) fn check(
         &self,
         book: &TaskBook,
@@ -147,6 +151,7 @@ fn check_assign(book: &TaskBook, assign: &Assign, findings: &mut Findings<'_>) {
         entry.is_some_and(|entry| entry.description.template.has_side_effects())
     };
     for assigned in &assign.tasks {
+        // An assignment lists only the dependencies that the site still has to wait for.
         let (task, leased_dependencies) = (assigned.task, &assigned.body.dependencies);
         let key = TaskKey { master, task };
         let may_lease_ahead = !leased_dependencies.is_empty()

@@ -136,6 +136,8 @@ impl ProgressChecker {
                     let progress = self.progress_mut(cancel.master, *task);
                     if progress.cancelled.insert(*attempt_no)
                         && !progress.has_result
+                        // A cancellation queued at the very time of the inventory is the reply to
+                        // it.
                         && progress.leader == Some((*attempt_no, child, queued_at))
                     {
                         cancelled_leaders.push(AttemptId::new(cancel.master, *task, *attempt_no));
@@ -225,7 +227,7 @@ impl ProgressChecker {
                 .get(&attempt_no)
                 .is_some_and(|leased| reported_at <= *leased);
         // Require consecutive attempt numbers, because a lease in between may have been sent over a
-        // lost link and never observed.
+        // lost link and never observed. The numbering starts again at 1 when the master restarts.
         let is_next = is_next && (attempt_no.n == 1 || saving_attempt.n + 1 == attempt_no.n);
         let is_checkpoint_usable =
             !progress.cancelled.contains(&saving_attempt) && is_progress_valid(facts, run.attempt);
@@ -251,7 +253,8 @@ impl ProgressChecker {
 ///
 /// - the task has ended or has new inputs,
 /// - the master was restored from a backup, or
-/// - the master was moved and the task has dependencies.
+/// - the task has dependencies, and the master was moved (restarted from an up-to-date copy of its
+///   state).
 fn is_progress_valid(facts: Facts<'_>, attempt: AttemptId) -> bool {
     let (book, master) = (facts.book, attempt.key.master);
     let is_open = book

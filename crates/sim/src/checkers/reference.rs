@@ -124,8 +124,8 @@ impl ReferenceChecker {
             .entry((producer, dependency.output()?.clone()))
             .or_default();
         let ended_at = |task| Some(book.get(TaskKey { task, ..producer })?.outcome.as_ref()?.1);
-        // Drop readers whose outcome was rolled back by a restore of the master, including those
-        // that have since finished again.
+        // Restoring the master from a backup can undo a reader's outcome. The outcome's time is
+        // then missing or, if the task has finished again, different. Drop such readers.
         readers
             .retain(|earlier| earlier.task != reader && ended_at(earlier.task) == earlier.ended_at);
         let other = readers
@@ -160,6 +160,8 @@ fn versions(book: &TaskBook, master: MasterId, dependency: &Dependency) -> Vec<F
             origin != Origin::Recomputation || returned.location == OutputLocation::Site
         };
         let files = ran.outputs.iter().filter(is_valid).filter_map(|returned| {
+            // Give each file the name that the reader sees. If output `out` is read as `in`, then
+            // `out/a` becomes `in/a`. An archive that contains the output is simply named `in`.
             let is_in_archive = returned.is_archive() && output.below(&returned.name).is_some();
             Some((
                 if is_in_archive {
@@ -184,7 +186,8 @@ fn versions(book: &TaskBook, master: MasterId, dependency: &Dependency) -> Vec<F
 fn matches_reference(task: &SentTask, produced_inputs: &[Files], ran: &RunResult) -> bool {
     let (template, body) = (&task.template, &task.body);
     let is_file = |input: &InputFile| input.kind != InputKind::Archive;
-    // A task's own input file replaces the template's file of the same name.
+    // A task's own input file replaces a file of the same name in its template (the settings that
+    // it shares with other tasks).
     let is_replaced = |input: &&InputFile| {
         is_file(input)
             && body

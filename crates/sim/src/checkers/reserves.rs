@@ -1,6 +1,9 @@
 //! Checks each site's reserve: the waiting tasks that it may start while its master is unreachable
-//! (guarantee F8). A reserve must hold only eligible tasks, and must not be used while the master
-//! is connected.
+//! (guarantee F8).
+//!
+//! A site must not use its reserve while the master is connected. A reserve must not hold tasks
+//! that have side effects, whose user has excluded the site, or that fall under a limit: on
+//! concurrency, on start rate, or on the project-wide resource `SEATS`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,9 +20,10 @@ pub struct ReserveChecker {
     unused_entries: BTreeMap<(ActorId, AttemptId), ActorId>,
     /// When each link came up, by actor and peer.
     linked_since: BTreeMap<(ActorId, ActorId), Time>,
-    /// Foremen that have lost the link to a child, and are exempt from the check. Such a foreman
-    /// may have used its reserve legitimately earlier, in a frame that was lost before this checker
-    /// saw it.
+    /// Foremen that have lost the link to a child, and may therefore assign reserve tasks while
+    /// connected. Such a foreman may have first assigned a task while its master was away, in a
+    /// frame that was lost before this checker saw it. Repeating that assignment would look like a
+    /// violation.
     exempt_foremen: BTreeSet<ActorId>,
 }
 

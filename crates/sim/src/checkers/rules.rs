@@ -1,5 +1,6 @@
 //! Checks that masters and foremen assign no tasks against an operator's orders: during a drain
-//! window, against a site's rules, or after SIGTERM.
+//! window (a period in which a host or site must get no tasks), against a site's rules, or after
+//! SIGTERM.
 
 use std::collections::BTreeMap;
 
@@ -23,8 +24,8 @@ pub struct RuleChecker {
 }
 
 impl RuleChecker {
-    /// Returns the rules of a site, or `None` if all rules other than `reserve` have their
-    /// defaults.
+    /// Returns the rules of a site, or `None` if they are the defaults. The comparison ignores
+    /// `reserve` (how much work the site takes in advance), which is no restriction.
     pub fn rules_of(&self, foreman: ActorId) -> Option<&SiteRules> {
         self.rules
             .get(&foreman)

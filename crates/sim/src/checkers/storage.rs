@@ -13,8 +13,9 @@ use crate::chaos_task::storage_key;
 
 #[derive(Debug, Default)]
 pub(super) struct StorageChecker {
+    /// The file that was last written to each place (a path in a site's storage).
     files: BTreeMap<DataPlace, FileRef>,
-    /// For each storage location, the successful task whose output must be there.
+    /// For each place, the successful task whose output must be there.
     promised: BTreeMap<DataPlace, TaskKey>,
 }
 
@@ -34,8 +35,8 @@ impl StorageChecker {
             return;
         };
         let has_changed = self.files.insert((*place).clone(), *file) != Some(*file);
-        // The file may only be overwritten by a later task, or after a restore made the master
-        // forget the outcome.
+        // Two overwrites are allowed: by a later task (one with a higher ID), or after the master
+        // was restored from a backup and so may have forgotten the outcome.
         if let Some(key) = self.promised.get(place)
             && has_changed
             && *writer <= key.task
@@ -60,6 +61,7 @@ impl StorageChecker {
         else {
             return;
         };
+        // Skip a task that only runs again to recompute a lost output.
         let is_original = task.origin != super::task_book::Origin::Recomputation;
         for destination in task
             .description

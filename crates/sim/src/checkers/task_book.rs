@@ -31,6 +31,7 @@ pub struct TaskBook {
     /// The corrected tasks that users sent for a retry, by `ChaosTask::task_uid`.
     corrected: BTreeMap<u64, Arc<SentTask>>,
     queues: BTreeMap<MasterId, Queue>,
+    /// Each master's queue at the time of its last backup.
     backups: BTreeMap<MasterId, Queue>,
     /// Masters that were restored from a backup.
     restored: BTreeSet<MasterId>,
@@ -61,6 +62,7 @@ struct Queue {
 /// The recorded state of a task that a master has accepted.
 #[derive(Clone, Debug)]
 pub struct BookedTask {
+    /// The task as its user submitted it.
     pub description: Arc<SentTask>,
     pub origin: Origin,
     /// Whether `description` is a corrected version that the user sent for a retry.
@@ -93,7 +95,7 @@ impl BookedTask {
         self.description.program.task_uid
     }
 
-    /// Returns whether the task succeeded, or `None` while it is open.
+    /// Returns whether the task succeeded, or `None` if it has no outcome yet.
     pub fn is_done(&self) -> Option<bool> {
         self.outcome.as_ref().map(|(outcome, _)| outcome.is_done())
     }
@@ -236,6 +238,7 @@ impl TaskBook {
                         .flat_map(|input| input.all_files())
                         .map(|input| input.file.digest),
                 );
+                // A ready task already had all its inputs, so these must be replacements.
                 queue.change([*task], |entry| entry.has_new_inputs |= entry.is_ready);
             }
             MasterEvent::Ready(tasks) => queue
@@ -253,6 +256,7 @@ impl TaskBook {
     }
 
     fn record_submit(&mut self, submit: &Submit, submitter: Option<&String>) {
+        // `amends` lists the existing tasks that this submit corrects.
         let by_uid = if submit.amends.is_empty() {
             &mut self.submitted
         } else {
@@ -273,7 +277,8 @@ impl TaskBook {
 
 impl Queue {
     fn submit(&mut self, submitted: &Submitted, sent: &BTreeMap<u64, Arc<SentTask>>) {
-        // For a recomputation, `sequence` holds the ID of the task to recompute.
+        // To recompute a lost output, the master submits a task to itself in a special session.
+        // `sequence` then holds the ID of the original task.
         if submitted.session == RECOMPUTE_SESSION {
             if let Some(producer) = self.tasks.get(&TaskId(submitted.sequence)) {
                 self.add(

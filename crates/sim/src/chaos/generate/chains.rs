@@ -3,7 +3,9 @@
 //!
 //! Chains test *leasing ahead*: a master hands a chain's later steps to a site before they are
 //! ready, so that the site can continue without the master (F8 in `docs/reference/guarantees.md`).
-//! A *steered* draw is repeated until it suits the features on which the test focuses.
+//!
+//! A *template* holds the settings shared by the tasks of one submit. A *steered* random draw is
+//! repeated until it suits the product features on which the test focuses.
 
 use std::sync::Arc;
 
@@ -66,8 +68,9 @@ impl TopologyBuilder {
             }
             context.add_submit(&template, chain_count);
             submits.push(UserAction::Submit(Arc::new(template.clone()), tasks));
-            // Don't reuse a template with concurrency or rate limits. The checkers track these
-            // limits by category, so each such submit needs its own category.
+            // The checkers count running and starting tasks by the template's category name. Two
+            // submits with the same template would be counted together, so draw a new template if
+            // this one limits concurrency or start rate.
             if template.running_max.is_some() || template.start_interval.is_some() {
                 template = self.draw_steered_step(rng, context, typical_run_us);
             }
@@ -118,7 +121,8 @@ fn draw_step_dependencies(
         .then(|| rng.between(previous_step.first, previous_step.last));
     let to_dependency = |(dependency_index, task)| {
         let kind = draw_dependency_kind(rng, template, previous_step, dependency_index);
-        // An extra dependency without a drawn kind covers the rest of the previous step's tasks.
+        // If the task reads no output of its extra predecessor, it waits for a range of tasks
+        // instead: from that predecessor to the last task of the previous step.
         let last = if kind.is_none() && dependency_index > 0 {
             previous_step.last
         } else {

@@ -17,7 +17,8 @@ use muster_proto::rng::Rng;
 
 impl TopologyBuilder {
     pub(super) fn add_shared_foreman_topology(&mut self, rng: &mut Rng, profile: &Profile) {
-        // Add the masters in two calls, because each call adds at least one and the test needs two.
+        // Each call of `masters` adds between one and `masters_max` masters. Call it twice, because
+        // a fairness test needs at least two.
         let all_but_one_master = Profile {
             masters_max: profile.masters_max - 1,
             ..profile.clone()
@@ -52,6 +53,8 @@ impl TopologyBuilder {
         }
         let slots = workers * u64::from(shape.cores_milli / 1_000);
         for (n, master) in self.masters.clone().into_iter().enumerate() {
+            // The first user submits at once, and the others while that user's work is still
+            // running.
             let submit_time = if n == 0 {
                 0
             } else {
@@ -65,6 +68,7 @@ impl TopologyBuilder {
     fn add_busy_user(&mut self, rng: &mut Rng, master: ActorId, slots: u64, submit_time: Time) {
         let run_time_us = *rng.pick(&[1_000_000, 4_000_000, 16_000_000]);
         let template = Template {
+            // `play` is the simulated program. Its arguments describe how it behaves.
             command: Command::Exec(Argv::new(&["play"]).unwrap_or_default()),
             environment: Vec::new(),
             inputs: Vec::new(),

@@ -248,7 +248,7 @@ pub(super) fn draw_template(
         side_effects: rng.permille(100),
         prefers_bash: number.is_multiple_of(2),
         excluded: Vec::from_iter((context.excludable.clone()).filter(|_| number % 7 == 3)),
-        // Users never set `time_need`. Muster sets it when a batch job ends.
+        // Only Muster sets `time_need`, when a batch job ends. Users never do.
         time_need: None,
         // Send arbitrary values for `submitter` and `body_needs`, which the master must overwrite.
         submitter: rng.permille(100).then(|| "somebody".to_owned()),
@@ -264,6 +264,7 @@ pub(super) fn draw_template(
 }
 
 fn draw_command(rng: &mut Rng, is_in_place: bool) -> Command {
+    // `play` is the name of the simulated program.
     let argv = Argv::new(&["play"]).unwrap_or_default();
     if !is_in_place && rng.permille(200) {
         Command::Call(argv)
@@ -347,13 +348,15 @@ pub(super) fn draw_program(
     let quirk = match rng.below(16) {
         0 => Quirk::NeedsCorrection,
         1 | 2 if template.excluded.is_empty() => Quirk::NeedsLateProcessor,
-        // Decide by the category's last digit, so that one submit in five needs the program.
+        // The tasks of one submit in five need an executable that some workers lack. The category
+        // name ends in the submit's number, so its last digit selects these submits.
         _ if template.category.ends_with(['1', '6']) => Quirk::NeedsProgram,
         _ => Quirk::None,
     };
-    // A task that excludes hosts must not run out of memory. The master sizes the retry by all
-    // workers of a site, because it does not know which are excluded. The retry might then fit only
-    // an excluded worker.
+    // A task that excludes hosts must not run out of memory, because its retry might never start.
+    // For example, a site has workers with 2 GiB and 8 GiB, and the larger one is excluded. The
+    // master does not know which of them is excluded, so it may request more than 2 GiB for the
+    // retry.
     let is_excluding = !template.excluded.is_empty();
     ChaosTask {
         task_uid,
@@ -361,6 +364,7 @@ pub(super) fn draw_program(
         failure_permille: 0,
         memory_bytes: match rng.below(20) {
             _ if is_excluding => 400 << 20,
+            // One task in 20 uses 1.5 GiB, one uses 3 GiB, and the rest use 400 MiB.
             0 => 3 << 29,
             1 => 3 << 30,
             _ => 400 << 20,
@@ -385,6 +389,7 @@ pub(super) fn draw_program(
 /// Returns an upper bound on a task's total run time without faults, allowing for two `retry`
 /// requests by the user.
 pub(super) fn work_max(template: &Template, task: &ChaosTask) -> Span {
+    // Three rounds: the original submit and the two `retry` requests.
     let attempts_max = 3 * (2 + u64::from(template.policy.retries));
     let pause = template.start_interval.unwrap_or_default() + Span::secs(2);
     Span(attempts_max * (2 * task.run_time_us + task.steps * pause.0))
@@ -422,7 +427,8 @@ fn draw_dependencies(
     dependencies
 }
 
-/// Draws which output of an earlier submit, if any, becomes a task's `n`-th dependency.
+/// Draws a dependency that reads an output of `submit`, as a task's `n`-th dependency. Returns
+/// `None` if no output is to be read.
 pub(super) fn draw_dependency_kind(
     rng: &mut Rng,
     template: &Template,
@@ -438,6 +444,7 @@ pub(super) fn draw_dependency_kind(
         .find(|name| name.as_str() == SITE_OUTPUT);
     let at_site = at_site.filter(|_| rng.permille(800));
     let mut output = at_site.unwrap_or_else(|| rng.pick(&submit.outputs)).clone();
+    // `PACK` is an output that contains many files. Read one of them.
     if output.as_str() == PACK {
         output = path(&format!("{PACK}/7"));
     }
@@ -459,7 +466,8 @@ fn draw_request(rng: &mut Rng, largest: Resources) -> Resources {
     }
 }
 
-/// Draws requests for a per-worker and a project-wide counted resource.
+/// Draws how many units a task needs of two custom resources: `CARD`, which workers provide, and
+/// `SEATS`, which the whole project shares.
 fn draw_counted(rng: &mut Rng) -> Counted {
     let mut draw = |name| {
         (
@@ -535,6 +543,7 @@ fn draw_file(rng: &mut Rng) -> FileRef {
 
 fn draw_outputs(rng: &mut Rng) -> Vec<OutputFile> {
     let kinds = [
+        // Name, when it is returned, where it is stored, and its chance per thousand.
         ("o0", ReturnWhen::Always, OutputLocation::Master, 300),
         (SITE_OUTPUT, ReturnWhen::Success, OutputLocation::Site, 700),
         (DIRECTORY, ReturnWhen::Success, OutputLocation::Master, 200),

@@ -15,7 +15,8 @@ use crate::role_machine::RoleConfig;
 use crate::user::{Script, UserAction};
 
 impl TopologyBuilder {
-    /// Adds an owner for each master, and an invited submitter for some masters.
+    /// Adds the project's owner (`Role::User`) for each master. Some masters also get a second
+    /// person, whom the owner has invited to submit tasks (`Role::Submitter`).
     pub(super) fn add_users(&mut self, rng: &mut Rng, profile: &Profile) {
         for master in self.masters.clone() {
             self.add_user(rng, profile, master, Role::User);
@@ -28,8 +29,11 @@ impl TopologyBuilder {
     fn add_user(&mut self, rng: &mut Rng, profile: &Profile, master: ActorId, role: Role) {
         let mut actions = self.draw_submits(rng, profile, master);
         let focus = self.focus;
+        // How often an action occurs: twice if the test focuses on one of `features`, and otherwise
+        // zero to two times.
         let draw_count = |rng: &mut Rng, features| focus.prefer(features, 2, *rng.pick(&[0, 1, 2]));
         for _ in 0..draw_count(rng, &[Feature::Cancel]) {
+            // Cancel one task in every `divisor`, at some time in the first 180 s.
             let divisor = rng.between(3, 9);
             let remainder = rng.below(divisor);
             actions.push((
@@ -40,6 +44,7 @@ impl TopologyBuilder {
         for _ in 0..draw_count(rng, &[Feature::Retry, Feature::Correction]) {
             let at = Time(rng.between(30_000_000, 200_000_000));
             actions.push((at, UserAction::Retry));
+            // Sometimes cancel a quarter of the tasks within 10 s of the retry.
             let cancel = UserAction::Cancel {
                 divisor: 4,
                 remainder: rng.below(4),
@@ -94,7 +99,8 @@ impl TopologyBuilder {
         let last_worker = workers_newest_first
             .map(|(actor, _)| &self.actors[actor.0].peer)
             .next();
-        // Submits may exclude the last worker's site or name, unless the first worker shares it.
+        // Choose a site or host that submits may ask to avoid: the last worker's site, or else its
+        // name. It must not match the first worker, or some tasks might have nowhere to run.
         let excludable = last_worker.zip(worker).and_then(|(last_worker, worker)| {
             let site = (last_worker.site != worker.peer.site).then_some(&last_worker.site);
             let host = (last_worker.name != worker.peer.name).then_some(&last_worker.name);
@@ -111,6 +117,7 @@ impl TopologyBuilder {
         let (mut actions, mut at) = (Vec::new(), Time(0));
         for request_id in 0..rng.between(1, profile.submits_max) {
             at = at + Span(rng.below(50_000_000));
+            // Some submits read a file that is already at a site. The user looks it up first.
             let data_permille = self.focus.prefer(&[Feature::SiteData], 1_000, 300);
             context.site_data = (!sites.is_empty() && rng.permille(data_permille))
                 .then(|| path(&format!("db/{}", rng.below(3))));

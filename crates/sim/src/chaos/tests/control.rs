@@ -36,7 +36,8 @@ fn updates_apply_to_all_later_starts_and_start_nothing_twice() {
         let mut generated = generate_workload(seed, |template| {
             template.policy.wall_max = Some(Span::secs(100))
         });
-        // Hold all tasks, change their settings at 85 s, and then release them.
+        // Hold all tasks so that no more of them start, change their settings at 85 s, and then
+        // release them. In `changes`, `Some(Some(x))` sets a limit to `x`.
         let (hold_s, release_s) = (50 + seed, 90 + 9 * seed);
         let changes = TaskChanges {
             time_limit: Some(Some(Span::secs(100_000))),
@@ -69,6 +70,8 @@ fn updates_apply_to_all_later_starts_and_start_nothing_twice() {
             runs.iter().all(|run| run.has_succeeded),
             "seed {seed}: a run kept its old time limit"
         );
+        // Allow 1 s for the hold to arrive. Every later run must wait for the release and use the
+        // new settings.
         for run in runs.iter().filter(|run| run.spec.started > at(hold_s + 1)) {
             let running = runs.iter().filter(|other| {
                 other.spec.started <= run.spec.started && Some(run.spec.started) < other.end
@@ -90,6 +93,7 @@ fn ledger_is_within_one_percent_despite_evictions_and_restarts() {
         let (generated, mut rng) = (generate_workload(seed, |_| {}), Rng::new(seed));
         let (mut world, roles) = (start(seed, &generated), &generated.actors_by_role);
         let (master, _) = roles.masters[0];
+        // Every minute, restart a worker, and 30 s later the master or a foreman.
         for step in 1..12 {
             world.run_until(at(60 * step));
             let (worker, _) = *rng.pick(&roles.workers);
@@ -149,6 +153,7 @@ fn budget_holds_during_master_outage_and_after_foreman_restart() {
         }];
         let mut world = start(seed, &generated);
         world.run_until(at(50));
+        // The master stays down for 0, 200 or 400 s.
         world.kill_process(roles.masters[0].0, Some(Span::secs(seed % 3 * 200)));
         world.run_until(at(400));
         world.kill_process(foreman, Some(Span::secs(1)));
@@ -180,6 +185,7 @@ fn sites_apply_the_failure_limit_while_the_master_is_away() {
             // Every task needs at least 40 s, so every run fails at this time limit.
             template.policy.wall_max = Some(Span::secs(19));
             template.failure_limit = Some(FailureLimit {
+                // An arbitrary ID of the user command whose failures are counted together.
                 command: 1,
                 tolerated: 3,
                 keeps_running: false,
@@ -191,6 +197,7 @@ fn sites_apply_the_failure_limit_while_the_master_is_away() {
         world.run_until(at(1_000));
 
         let runs = &world.observer.0;
+        // A site must start no run after its fourth failure. Allow it 1 s to learn of a failure.
         for run in runs {
             let is_at_same_site =
                 |other: &&Run| roles.parents[other.worker.0] == roles.parents[run.worker.0];
