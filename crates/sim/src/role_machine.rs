@@ -31,7 +31,8 @@ pub enum RoleMachine {
     Worker(Box<Worker>),
     /// A simulated user.
     User(Box<User>),
-    /// The process that polls for waiting tasks on behalf of a pool.
+    /// The process that polls the number of waiting tasks, so that a pool knows how many workers to
+    /// start.
     DemandReader(DemandReader),
 }
 
@@ -84,12 +85,13 @@ pub struct OperatorSettings {
     pub output_cache_bytes: u64,
     /// Overrides how many bytes of undelivered stdout and stderr the master holds in memory.
     pub unsent_stream_bytes: Option<usize>,
-    /// The project's counted resources.
+    /// The project's counted resources, such as software licences.
     pub resources: Counted,
-    /// Identifies the journal's directory. Incremented by each restore.
+    /// A number that stands for the journal's directory. Restoring a backup increments it, as if
+    /// the backup were copied to a new directory.
     pub location: u64,
     /// If set, the master takes over from an earlier master when it first starts at `location`. The
-    /// value is the highest epoch known so far.
+    /// value is the highest known epoch (a counter that increases with each start of a master).
     pub take_over: Option<Epoch>,
 }
 
@@ -142,8 +144,8 @@ impl RoleMachine {
         }
     }
 
-    /// Returns a waiting task for which a master cannot name a reason, which would violate
-    /// guarantee M14.
+    /// Returns a waiting task for which a master cannot say why it waits. Such a task is a bug
+    /// (guarantee M14).
     pub fn find_unexplained_wait(&self, now: Time) -> Option<TaskKey> {
         let RoleMachine::Master(master) = self else {
             return None;
@@ -166,7 +168,8 @@ impl RoleMachine {
             RoleMachine::Master(master) => {
                 let mut state = muster_master::DurableState::default();
                 decode_records(records).for_each(|event| state.apply(&event));
-                // Discard the pending clean-up lists, which the live master has already processed.
+                // Applying events also collects lists of things to clean up. The live master has
+                // already emptied its lists, so empty these too before comparing.
                 state.take_unreferenced();
                 state.take_unused_templates();
                 state.lineage.take_unneeded();
@@ -420,7 +423,8 @@ impl Machine for RoleMachine {
 }
 
 /// Passes an input to a state machine and converts its outputs. `input_of` and `effect_of` convert
-/// local inputs and effects, and return `None` for those that are not simulated.
+/// the local (role-specific) inputs and effects, and return `None` for those that are not
+/// simulated. `L` is the role's local input, `E` its journal record and `C` its local effect.
 fn pass_input<M, L, E, C>(
     state_machine: &mut M,
     now: Time,

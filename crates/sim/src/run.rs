@@ -51,7 +51,7 @@ pub struct RunOptions {
     pub placement: Option<std::sync::Arc<dyn PlacementPolicy>>,
 }
 
-/// Runs `scenario` to the end of its span, or until all its work is done.
+/// Runs `scenario` for its configured duration (`span`), or else until all its work is done.
 pub fn run(scenario: &Scenario, options: &RunOptions) -> RunReport {
     run_to_end(scenario, options, build_world(scenario, &[], options))
 }
@@ -119,6 +119,7 @@ const STALL_TIMEOUT: Span = Span::secs(60 * 24 * 3_600);
 
 /// Converts a span to hours, rounded to two decimal places.
 fn span_in_hours(span: Span) -> f64 {
+    // 36 seconds are a hundredth of an hour.
     (span.as_secs_f64() / 36.0).round() / 100.0
 }
 

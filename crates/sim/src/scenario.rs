@@ -168,7 +168,7 @@ pub struct WorkSpec {
     pub tasks: u64,
     /// When the tasks are submitted, from the start of the simulation.
     pub at: Duration,
-    /// The category, within which run times are compared.
+    /// A name for similar tasks. Stragglers are detected by comparing run times within a category.
     pub category: String,
     /// Whole cores per task.
     pub cores: u32,
@@ -182,7 +182,8 @@ pub struct WorkSpec {
     pub memory: Bytes,
     /// The run time on a machine of speed 1; the same for every attempt of a task.
     pub run_time: Dist,
-    /// The list of jobs, if there is one. The settings of a job override the other fields.
+    /// The job list, if there is one: a table with one row ("job") per task. A row's settings
+    /// override the other fields.
     pub jobs: Option<Arc<JobList>>,
     /// The probability that a run fails, between 0 and 1.
     pub failure_probability: f64,
@@ -203,7 +204,7 @@ pub struct WorkSpec {
     pub own_input_bytes: Bytes,
     /// The size of each task's output; none if 0.
     pub output_bytes: Bytes,
-    /// The position in [`Scenario::work`].
+    /// The index of this table in [`Scenario::work`].
     pub table: usize,
     /// The number of tasks per initial worker. If set, it determines `tasks`.
     pub tasks_per_worker: Option<u32>,
@@ -237,7 +238,8 @@ impl WorkSpec {
         }
     }
 
-    /// Returns the distinct settings of the tasks.
+    /// Returns each distinct combination of task settings (a "kind"). Generated tasks have only
+    /// one.
     pub fn kinds(&self) -> Cow<'_, [JobKind]> {
         match &self.jobs {
             Some(list) => Cow::Borrowed(&list.kinds),

@@ -4,8 +4,8 @@
 //! A workflow engine often declares no dependencies, and just submits task B when task A has ended.
 //! If B kept its recorded submit time, more workers could never make B start earlier. Such a submit
 //! is therefore treated as a "reaction": the scenario submits B at the start and makes B depend on
-//! A. Predecessors are inferred from the files that tasks read and write, or from workflow steps
-//! (see `Steps`).
+//! A. Predecessors are inferred from the files that tasks read and write, or from the workflow's
+//! steps: groups of tasks that ran one group after another (see `Steps`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -125,7 +125,7 @@ impl LoggedRun {
         }
     }
 
-    /// Returns whether any task has run to completion.
+    /// Returns whether any task has run to completion. Only such a task has a host in its record.
     pub fn has_runs(&self) -> bool {
         self.tasks.values().any(|task| !task.record.host.is_empty())
     }
@@ -179,6 +179,8 @@ impl LoggedRun {
         })
     }
 
+    /// Returns when `task` was submitted. A submit's tasks have consecutive IDs, so if submits
+    /// begin at tasks 1 and 50, task 30 belongs to the first.
     fn submitted_ms(&self, task: TaskId) -> Option<u64> {
         self.submits.range(..=task).next_back().map(|(_, ms)| *ms)
     }
@@ -279,6 +281,7 @@ impl LoggedRun {
         lines.into_iter().flatten().collect()
     }
 
+    /// Converts each task to a row of the job list, with its submit time relative to `began_ms`.
     fn jobs(&self, began_ms: u64) -> Vec<FoundJob> {
         let mut min_input_bytes: BTreeMap<&String, u64> = BTreeMap::new();
         for record in self.tasks.values().map(|task| &task.record) {
@@ -298,8 +301,9 @@ impl LoggedRun {
             let submitted_ms = self.submitted_ms(record.task).unwrap_or(0);
             let (mut names, is_reaction) =
                 self.dependencies_and_files(task, submitted_ms, &steps, &mut writers);
-            // Invent files that match the totals. The smallest input size in the category is
-            // assumed to be one file that all its tasks share.
+            // Earlier releases logged only total sizes, so invent files that add up to them. If the
+            // tasks of a category read 100, 120 and 130 MB, they share one file of 100 MB, and the
+            // extra 20 and 30 MB become private files.
             if task.has_only_file_totals() {
                 let shared = min_input_bytes[&record.category];
                 let file = |name, bytes| {
@@ -346,9 +350,8 @@ impl LoggedRun {
         self.tasks.values().map(job).collect()
     }
 
-    /// Returns a task's predecessors and files. The flag is true if the task was submitted right
-    /// after a predecessor ended (see `REACTION_MS`). `writers` maps each file to the earlier tasks
-    /// that wrote it.
+    /// Returns the names of a task's predecessors and files, and whether its submit is a reaction.
+    /// `writers` maps each file to the earlier tasks that wrote it, and gains this task's outputs.
     fn dependencies_and_files(
         &self,
         task: &LoggedTask,
@@ -378,8 +381,9 @@ impl LoggedRun {
         let ms_from_end_to_submit = |predecessor: &TaskId| {
             submitted_ms.checked_sub(self.tasks[predecessor].record.ended_ms?)
         };
-        // Prefer a writer that is a declared predecessor. Otherwise take the file's first writer,
-        // provided that it had ended before this task was submitted.
+        // Finds the task that produced an input file. Prefer a writer that is a declared
+        // predecessor. Otherwise take the file's first writer, provided that it had ended before
+        // this task was submitted.
         let writer_of = |file: &LoggedFile| {
             let candidates = writers.get(file)?;
             candidates
@@ -404,7 +408,8 @@ impl LoggedRun {
         // only the largest for a task with many files. The task therefore waits for the whole
         // previous step in two cases:
         // - It has no known predecessor, and was submitted right after that step ended.
-        // - It declares no dependency, and at least 3 inputs, but not all, have a known writer.
+        // - It seems to merge many results: it declares no dependency, at least 3 of its inputs
+        //   were written by earlier tasks, and another input has no known writer.
         let has_unlisted_inputs =
             after.is_empty() && (3..work.inputs.len()).contains(&predecessors.len());
         let previous_step = Some(steps.before(id))

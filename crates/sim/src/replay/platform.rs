@@ -23,7 +23,7 @@ pub struct WorkerChoice {
     pub cores: Option<u32>,
 }
 
-/// The workers of a master's children over time.
+/// How each site's workers changed over time.
 #[derive(Debug, Default)]
 pub(super) struct Platform {
     changes: BTreeMap<Site, Vec<Change>>,
@@ -35,7 +35,8 @@ struct Site {
     has_foreman: bool,
 }
 
-/// The workers that one child offers from `at_ms` until its next change.
+/// The workers that one child (a foreman or worker connected to the master) offers from `at_ms`
+/// until its next change.
 #[derive(Debug)]
 struct Change {
     at_ms: u64,
@@ -96,6 +97,8 @@ impl Platform {
         let mut text = format!("\n[[master]]\nname = \"{MASTER}\"\n{LINK}\n");
         let mut names = BTreeSet::from([MASTER, "none", ""].map(str::to_owned));
         for (site, history) in self.histories(&span_ms, &mut estimator) {
+            // The `site = ...` line for this site's pools. It is empty until the `[[site]]` table
+            // is written, and stays empty if the site has no foreman.
             let mut site_line = String::new();
             for (shape, arrivals) in choice.apply(history.arrivals()) {
                 let name = unique_name(&site.name, &mut names);
@@ -139,7 +142,7 @@ impl Platform {
     ) -> Vec<(Site, WorkerHistory)> {
         let mut histories = Vec::new();
         for (site, changes) in &self.changes {
-            // Keep each child's last change before the span, and all changes within the span.
+            // Keep each child's last change before the period, and all changes within the period.
             let (earlier, later) =
                 changes.split_at(changes.partition_point(|change| change.at_ms <= span_ms.start));
             let at_start =
@@ -259,8 +262,10 @@ impl<'a> ShapeEstimator<'a> {
 
     /// Estimates the cores per worker at a site.
     ///
-    /// The estimate must divide every slot count that was logged for the site. It must also imply
-    /// at least as many workers as were seen running tasks there. The largest such number is used.
+    /// For example, a site that logged 16 and then 24 slots has workers of 1, 2, 4 or 8 cores,
+    /// because the size must divide both counts. If 5 hosts ran tasks there, 8 is too large,
+    /// because it gives only 3 workers. The estimate is the largest size left, 4. It is raised if a
+    /// task needed more cores.
     fn cores_at(&self, site: &String, changes: &[&Change]) -> u32 {
         let slots = changes.iter().map(|change| change.slots).fold(1, u32::max);
         let hosts_seen = self.hosts.get(site).map_or(1, |hosts| hosts.len() as u32);

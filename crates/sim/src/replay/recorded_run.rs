@@ -22,7 +22,8 @@ pub struct JournaledRun {
     templates: BTreeMap<TemplateId, Arc<Template>>,
 }
 
-/// Consecutively submitted tasks that share a template.
+/// Consecutively submitted tasks that share a template: their common settings, such as category and
+/// resources.
 #[derive(Clone, Debug)]
 pub struct JournaledSubmit {
     pub template: Arc<Template>,
@@ -118,12 +119,13 @@ impl JournaledRun {
         }
     }
 
-    /// Adds a part of a compacted journal. Only the tasks that were still open at the compaction
-    /// remain.
+    /// Applies one part of the snapshot with which a compacted journal begins. Only the tasks that
+    /// were unfinished at the compaction can be recovered from it.
     fn restore(&mut self, part: StatePart) {
         match part {
             StatePart::Counters(counters) => {
                 self.master = counters.master;
+                // The epoch increases each time the master starts.
                 self.starts = counters.epoch.0;
             }
             StatePart::Templates(templates) => self.templates.extend(templates),
@@ -161,7 +163,8 @@ impl JournaledRun {
         }
     }
 
-    /// Adds `new` as a retry of `task`, unless a user's submit already contains it.
+    /// Adds a copy of the original task under the retry's ID, unless a task with that ID is already
+    /// known.
     fn retry(&mut self, task: TaskId, new: TaskId) {
         let tasks = self.submits.iter().flat_map(|submit| &submit.tasks);
         if tasks.clone().any(|(id, _)| *id == new) {

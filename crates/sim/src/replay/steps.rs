@@ -6,8 +6,10 @@ use std::collections::BTreeMap;
 use muster_proto::TaskId;
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
 
-/// For each step, keyed by its first task, the tasks to wait for. These are the successful tasks of
-/// the previous step that finished last.
+/// Maps the first task of each step to the tasks that the step waits for.
+///
+/// A step waits for the successful tasks of the previous step. If there are too many for
+/// `DEPENDENCIES_MAX`, it waits only for those that finished last.
 #[derive(Debug)]
 pub(super) struct Steps(BTreeMap<TaskId, Vec<TaskId>>);
 
@@ -47,6 +49,7 @@ mod tests {
 
     #[test]
     fn a_step_begins_when_no_task_is_open() {
+        // `(submit time, end time)` of tasks 1 to 6. The steps are {1, 2, 3}, {4, 5} and {6}.
         let times = [(10, 50), (10, 20), (30, 40), (55, 70), (55, 60), (90, 95)];
         let tasks = Vec::from_iter((1..).zip(times).map(|(task, (submitted, ended))| {
             let mut record =
@@ -56,6 +59,7 @@ mod tests {
         }));
         let steps = Steps::find(tasks.iter().map(|task| (&task.0, task.1)));
         assert_eq!(steps.before(TaskId(3)), []);
+        // The task that finished last is listed first.
         assert_eq!(steps.before(TaskId(5)), [1, 3, 2].map(TaskId));
         assert_eq!(steps.before(TaskId(6)), [4, 5].map(TaskId));
     }

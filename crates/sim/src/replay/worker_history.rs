@@ -29,6 +29,7 @@ impl WorkerHistory {
     /// Records that the workers behind one connection changed from `before` to `after`.
     pub fn change(&mut self, at: Span, before: &WorkerCounts, after: &WorkerCounts) {
         for (shape, count) in before {
+            // Once for each worker that has left.
             for _ in after.get(shape).copied().unwrap_or(0)..*count {
                 if let Some(worker) = pop_worker(&mut self.connected, shape) {
                     self.vacant.entry(*shape).or_default().push(worker);
@@ -36,6 +37,7 @@ impl WorkerHistory {
             }
         }
         for (shape, count) in after {
+            // Once for each worker that has joined.
             for _ in before.get(shape).copied().unwrap_or(0)..*count {
                 self.connect(at, *shape);
             }
@@ -89,6 +91,9 @@ mod tests {
     #[test]
     fn a_replacement_adds_no_worker() {
         let [small, large] = [1, 4].map(Resources::cores);
+        // Two small workers join at time 0, one leaves at time 1, and two large ones join at time
+        // 2. The first large worker reuses the vacant simulated worker, so it counts as present
+        // since time 0.
         let states = [
             vec![],
             vec![(small, 2)],

@@ -37,13 +37,14 @@ pub(super) struct BuiltScenario {
 /// The parts of the world built so far.
 struct ScenarioBuilder<'a> {
     scenario: &'a Scenario,
-    /// Work submitted in place of the scenario's, if any.
+    /// Tasks recorded from a real run. If there are any, they replace the scenario's own work.
     recorded_work: &'a [RecordedWork],
     world: World<RoleMachine, RunMetrics>,
     actors_by_name: ActorsByName,
     /// The actors of each `[[master]]` and `[[site]]` table, with their channels.
     actors_by_kind: BTreeMap<String, Vec<(ActorId, LinkChannels)>>,
-    /// The masters' explicitly configured weights.
+    /// Each master's relative share of a site, in thousandths. Has only the masters for which the
+    /// scenario sets a weight.
     weights: BTreeMap<String, u32>,
     rng: Rng,
 }
@@ -161,7 +162,8 @@ fn world_config(scenario: &Scenario, options: &RunOptions) -> WorldConfig {
     }
 }
 
-/// Returns the task models of recorded work, in order of task numbers.
+/// Returns a task model (which decides how simulated tasks run and end) for each entry of
+/// `recorded`. Tasks are numbered from 1 across all entries.
 fn recorded_task_models(recorded: &[RecordedWork]) -> Vec<TaskModel> {
     let mut first = 1;
     let mut models = Vec::new();
@@ -254,6 +256,8 @@ impl ScenarioBuilder<'_> {
                 site: None,
                 rules: muster_foreman::SiteRules {
                     weights: self.weights.clone(),
+                    // How much work the site holds for times when its master does not answer. An
+                    // hour has 3.6e9 microseconds.
                     reserve: Span((spec.reserve_hours * 3.6e9) as u64),
                     ..Default::default()
                 },
@@ -334,13 +338,13 @@ impl ScenarioBuilder<'_> {
             .collect()
     }
 
-    /// Adds the owner of each master, and the other people who submit to it. Returns the number of
-    /// tasks.
+    /// Adds the owner of each master, and the other people who submit to it. Returns how many tasks
+    /// they will submit.
     fn add_users(&mut self) -> u64 {
         let kind_id = self.world.observer.add_kind("users", ActorLevel::User);
         let (mut submitted, all_work) = (0, &self.scenario.work);
-        // Session numbers must be unique. Each owner's number is derived from the actor ID of their
-        // master, so number the other users from above the highest such ID.
+        // Each user needs a unique session number. An owner gets its master's actor ID plus 1. With
+        // 5 masters and foremen that is at most 5, so the other users get 6, 7 and so on.
         let mut last_session = self.actors_by_name.len() as u64;
         for spec in &self.scenario.masters {
             let master_work = || all_work.iter().filter(|work| work.is_for(&spec.name));
@@ -387,6 +391,7 @@ impl ScenarioBuilder<'_> {
         let config = RoleConfig::User(Script {
             session,
             actions,
+            // In effect, never poll the status.
             status_interval: Span::secs(u64::from(u32::MAX)),
             defers_deliveries: true,
             fetches_site_outputs: false,

@@ -20,15 +20,16 @@ use crate::scenario::{OnDemandSpec, PoolSpec};
 /// A pool that starts workers on demand, as `muster pool` does.
 #[derive(Debug)]
 pub(super) struct OnDemandPool {
-    /// The process that asks for waiting tasks.
+    /// The process that polls the foreman or masters for the number of waiting tasks.
     pub reader: ActorId,
     definition: Definition,
     /// The resources of one node, which is the most that a job can get.
     node: Resources,
+    /// The decision logic of `muster pool`.
     pool: Pool,
     /// The index of each job's pilot, by job number.
     pub pilots: BTreeMap<u64, usize>,
-    /// The probability that the batch system rejects a job.
+    /// The probability that the batch system refuses a job.
     refusal_chance: f64,
     /// The probability that a request to the batch system, or its reply, is lost.
     silence_chance: f64,
@@ -90,7 +91,7 @@ impl OnDemandPool {
 
     /// Returns how many more workers the pool can provide, including pending workers.
     pub fn remaining_capacity(&self, now: Time) -> u32 {
-        // A pool that is on hold submits no jobs.
+        // The pool may have suspended its submissions, for example after failures.
         if self.pool.hold.is_blocking(wall_ms(now)) {
             0
         } else {
@@ -155,7 +156,8 @@ impl OnDemandPool {
         requests
     }
 
-    /// Tells the pool what its new workers offer, as a real foreman does.
+    /// Reports the resources and time limits of the workers that have just connected, as a real
+    /// foreman does.
     fn report_new_workers(&mut self, now: u64, pilots: &BTreeMap<u64, PilotState>) {
         let time = self
             .definition
@@ -231,6 +233,7 @@ impl OnDemandPool {
         requests
     }
 
+    /// Simulates asking the batch system for its jobs, as with `squeue`.
     fn list(
         &mut self,
         pilots: &BTreeMap<u64, PilotState>,

@@ -4,8 +4,10 @@
 //! All measurements come from observed events, not from the state of the processes. An attempt is
 //! tracked from its lease until its outcome reaches the user or the next attempt is leased.
 //!
-//! Results are aggregated by actor "kind" (the scenario table that defines the actor) and by report
-//! "group" (a master, category, pool or site).
+//! Results are aggregated in two ways. Traffic is summed by the "kind" of each actor (simulated
+//! process): all foremen from one `[[site]]` table of the scenario are one kind. Task statistics
+//! are summed by "group": each master, category, pool and site is a group with its own row in the
+//! report.
 
 mod attempts;
 mod file_traffic;
@@ -41,9 +43,9 @@ use traffic::Traffic;
 pub(super) struct RunMetrics {
     event_hash: EventHash,
     attempts: AttemptMetrics,
-    /// The group index of each category, by name.
+    /// Each category's index in `attempts.groups`, by name.
     categories: BTreeMap<String, u16>,
-    /// The group index of each master.
+    /// Each master's index in `attempts.groups`.
     masters: BTreeMap<MasterId, u16>,
     traffic: Traffic,
     /// The loss cause to record when the next process is killed.
@@ -58,10 +60,11 @@ pub(super) struct RunMetrics {
     workers_present: Vec<u32>,
     /// The number of attempts that are running now.
     running: u64,
-    /// Core time of workers while they were up, in core microseconds.
+    /// Cores times uptime, summed over the workers that have stopped, in core microseconds.
     present_core_us: u128,
     /// The workers' core time before the first submit, in core microseconds.
     core_us_before_submit: u128,
+    /// The CPUs, disks and links whose load is reported.
     pub watched: scaling::WatchedResources,
     timeline: Timeline,
     /// The scenario's events, to be shown on the timeline.
@@ -84,9 +87,9 @@ struct ActorMetrics {
     leave_cause: Option<LossCause>,
     /// Whether the worker ever received a task.
     was_used: bool,
-    /// Whether the worker's machine is counted as used.
+    /// Whether `machine` has been added to `machines_used`.
     is_machine_counted: bool,
-    /// A master's ID.
+    /// The master's ID, if this actor is a master.
     queue: MasterId,
 }
 
@@ -424,8 +427,8 @@ impl RunMetrics {
         );
         let (cores_milli, worker_cores_milli) =
             (run.resources.cores_milli, self.actors[actor.0].cores_milli);
-        // A slot is an equal share of the worker. The number of slots is how many such tasks fit on
-        // the worker, by both cores and memory.
+        // Work out how much of the worker this task blocks. For example, if an 8-core worker has
+        // memory for only 2 such tasks, it has 2 slots of 4 cores, even if each task uses 1 core.
         let slots_by_memory = self.actors[actor.0]
             .memory_bytes
             .checked_div(run.resources.memory_bytes);

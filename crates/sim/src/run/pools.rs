@@ -5,8 +5,8 @@
 //! runs is a *session*. The worker keeps its name across sessions, but each session starts a new
 //! process without state.
 //!
-//! Most pools request pilots at times that the scenario sets. An *on-demand* pool (`spec.kept`)
-//! requests pilots only for waiting tasks. Pools, pilots and machines are identified by index.
+//! Most pools request pilots at times that the scenario sets. An *on-demand* pool requests pilots
+//! only for waiting tasks. Pools, pilots and machines are identified by index.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -24,7 +24,7 @@ use crate::scenario::{HostTimes, PoolSpec, Scenario};
 use crate::world::{LinkChannels, World};
 use muster_proto::rng::Rng;
 
-/// How long a worker takes to exit after SIGTERM. The real limit is 10 s (guarantee D2).
+/// How long a worker takes to exit after SIGTERM. A real worker takes at most 10 s.
 const SHUTDOWN_TIME: Span = Span::secs(2);
 
 /// An event of a pool.
@@ -93,8 +93,9 @@ struct Pool {
     /// The index of the pool's first machine among the machines of all pools.
     first_machine: u32,
     pilots: Vec<Pilot>,
-    /// The number of remaining pilots. `ended_at` is the time when the last pilot left.
+    /// The number of this pool's pilots that are running or may still start.
     pilots_left: usize,
+    /// When `pilots_left` reached zero.
     ended_at: Option<Time>,
     /// The time until which no worker starts.
     closed_until: Time,
@@ -115,7 +116,7 @@ struct Pilot {
     is_up: bool,
     /// Whether the pilot has ended permanently.
     is_gone: bool,
-    /// The pilot's host and its periods of availability, if they are known in advance.
+    /// The pilot's machine and its periods of availability, if the scenario lists them.
     host: Option<HostSessions>,
 }
 
@@ -134,7 +135,7 @@ pub(super) struct Pools {
     machine_count: u32,
     /// Whether an evicted worker uses its whole notice period, to upload checkpoints.
     pub waits_for_checkpoints: bool,
-    /// How often pools with `max_workers` look for waiting tasks.
+    /// How often on-demand pools poll for waiting tasks.
     pub poll_interval: Span,
     /// Whether pools report their maximum size. This is only needed if sites keep a reserve of
     /// tasks to run without their master.
@@ -237,7 +238,7 @@ impl Pools {
         }
     }
 
-    /// Adds a pilot that runs on one host whenever that host is available.
+    /// Adds a pilot that runs on one fixed machine whenever that machine is available.
     fn add_host_pilot(&mut self, pool: usize, machine: usize, times: VecDeque<(Time, Time)>) {
         let Some((first, _)) = times.front().copied() else {
             return;
@@ -282,7 +283,7 @@ impl Pools {
         }
     }
 
-    /// Permanently removes a pilot. Returns false if it was already gone.
+    /// Permanently removes a pilot. Returns false if it had already ended.
     fn remove_pilot(
         &mut self,
         pool: usize,
@@ -509,7 +510,8 @@ impl Pools {
         pilot
     }
 
-    /// Marks a pilot as gone, so that it never starts again. Returns false if it was already gone.
+    /// Marks a pilot as ended, so that it never starts again. Returns false if it had already
+    /// ended.
     fn end_pilot(&mut self, pool: usize, pilot: usize, now: Time) -> bool {
         let pool = &mut self.pools[pool];
         if std::mem::replace(&mut pool.pilots[pilot].is_gone, true) {
@@ -554,7 +556,7 @@ impl Pools {
     }
 
     /// Starts a session and schedules its end. The machine is random unless the pilot has a fixed
-    /// host.
+    /// one.
     fn start_session(
         &mut self,
         pool: usize,
@@ -707,8 +709,8 @@ impl Pool {
         self.on_demand_pool.is_some() || self.spec.request_interval.is_some()
     }
 
-    /// Passes the names of an on-demand pool's retired workers to its demand reader. The reader
-    /// tells the foreman or master to give these workers no more tasks.
+    /// Reports the workers that an on-demand pool has retired, which should get no more tasks. The
+    /// process that polls for waiting tasks passes their names on to the foreman or master.
     fn report_retired(&self, world: &mut World<RoleMachine, RunMetrics>) {
         if let Some(on_demand) = &self.on_demand_pool
             && let Some(RoleMachine::DemandReader(reader)) =
@@ -722,7 +724,7 @@ impl Pool {
         }
     }
 
-    /// Creates a pilot's simulated host when the pilot first starts.
+    /// Creates a pilot's actor (its simulated worker process) when the pilot first starts.
     fn ensure_host(
         &mut self,
         pilot: usize,

@@ -73,7 +73,8 @@ impl Quantiles {
             let (first, last) = (bar_of(lowest), bar_of(bucket_max_us(bucket)));
             let bars_spanned = (last - first + 1) as u64;
             for (bar, position) in (first..=last).zip(0..) {
-                // Subtracting cumulative shares loses nothing to rounding.
+                // Take the difference of two running totals, so that rounding loses nothing: a
+                // count of 10 over 3 bars has the totals 3, 6 and 10, and gives 3, 3 and 4.
                 counts[bar] +=
                     count * (position + 1) / bars_spanned - count * position / bars_spanned;
             }
@@ -83,8 +84,8 @@ impl Quantiles {
     }
 }
 
-/// Returns the bucket of a duration. As in a floating-point number, the bit length selects the
-/// octave, and the 8 bits after the leading 1 select the step within the octave.
+/// Returns the bucket of a duration. Durations below 512 microseconds get a bucket each, 512 to
+/// 1,023 share buckets of width 2, 1,024 to 2,047 share buckets of width 4, and so on.
 fn bucket_index(us: u64) -> usize {
     let bits = 64 - us.leading_zeros();
     if bits <= EXACT_BITS {

@@ -1,7 +1,8 @@
 //! Simulates tasks whose results are known in advance, either from a journal or from a workload
 //! that also runs on real processes.
 //!
-//! The tasks keep their templates, files and policy. Only their programs are simulated.
+//! The tasks keep their real files and template (the settings that they share). Each program is
+//! replaced by a task model, which tells the simulator how long the task runs and how it ends.
 
 use std::sync::Arc;
 
@@ -65,7 +66,8 @@ impl RecordedWork {
     }
 }
 
-/// Returns a command line for task model `model_index` that is about as long as `real`.
+/// Replaces the program in `real` with a name that selects task model `model_index`. The arguments
+/// stay, so that messages have a realistic size.
 fn replace_argv(real: &Argv, model_index: usize) -> Argv {
     let program = TaskModel::argv(model_index).unwrap_or_default();
     let args: Vec<&str> = program.iter().chain(real.iter().skip(1)).collect();
@@ -86,7 +88,8 @@ mod tests {
 
     #[test]
     fn replays_recorded_run_times_and_failures() {
-        // With one slot, the run times add up. The failing task runs twice.
+        // With one slot, the run times add up. The task at index 1 (300 ms) fails, so it runs
+        // twice.
         let run_times_ms = [1_000, 300, 2_000];
         let work = work(&run_times_ms, 1);
         let report = run_recorded(&scenario(1), &[work], &RunOptions::default());
@@ -103,6 +106,7 @@ mod tests {
 
     #[test]
     fn large_submits_are_split_into_frames() {
+        // The failing index `usize::MAX` means that no task fails.
         let run_times_ms = vec![10; BATCH_MAX + 5];
         let actions = work(&run_times_ms, usize::MAX).submit_actions(0);
         let sizes = actions.iter().map(|(_, action)| match action {
@@ -127,6 +131,7 @@ mod tests {
 
     #[test]
     fn tasks_with_identical_outputs_all_complete() {
+        // 40 tasks of 10 ms, none of which fails.
         let mut work = work(&[10; 40], usize::MAX);
         let output = ReturnedFile::new(
             RelPath::new("out").expect("a path"),

@@ -1,7 +1,7 @@
 //! The report of one simulation, with all values that tables and charts show.
 //!
-//! It serializes to the stable JSON schema `muster.sim.run/1`. All values come from observing the
-//! simulation. In field descriptions, a "run" is one execution of a task on a worker.
+//! The field names are the keys of the stable JSON schema `muster.sim.run/1`. All values come from
+//! observing the simulation. In field descriptions, a "run" is one execution of a task on a worker.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ pub struct RunReport {
     /// The scenario's own description.
     pub about: String,
     pub seed: u64,
-    /// The overrides applied to the scenario, as `key=value`.
+    /// The `--set` options that overrode the scenario, each as `key=value`.
     pub set: Vec<String>,
     /// Tasks submitted.
     pub submitted: u64,
@@ -34,8 +34,8 @@ pub struct RunReport {
     pub workers: u64,
     /// Machines on which workers received tasks.
     pub machines: u64,
-    /// Lost attempts by cause. Together with `received` and the attempts still `open` at the end,
-    /// they sum to `assigned`.
+    /// The number of lost attempts by cause, such as `evicted`. Attempts that were unfinished at
+    /// the end are listed under `open`. All counts plus `received` add up to `assigned`.
     pub losses: BTreeMap<&'static str, u64>,
     /// The workers' core time, split into busy, lost and idle.
     pub core_days: CoreDays,
@@ -54,14 +54,14 @@ pub struct RunReport {
     pub groups: Vec<GroupReport>,
     /// Whether every task has an outcome.
     pub is_complete: bool,
-    /// The pools that permanently ran out of workers before all tasks had an outcome, each with the
-    /// time in seconds.
+    /// Maps the name of each pool that ran out of workers for good to the time, in seconds, at
+    /// which its last worker left. Empty if every task has an outcome.
     pub ended_pools: BTreeMap<String, f64>,
     /// Traffic between masters, sites and workers.
     pub links: Vec<LinkReport>,
-    /// The load of all masters.
+    /// The load on the masters, which are the top of the hierarchy.
     pub top: MastersLoad,
-    /// Cache hits and misses by level.
+    /// Hits and misses of the workers' and the foremen's file caches.
     pub caches: Vec<CacheReport>,
     /// The files that caused most traffic, at most 20.
     pub files: Vec<FileReport>,
@@ -73,20 +73,22 @@ pub struct RunReport {
     pub pools: Vec<String>,
     /// The breakdown of job time for each pool that starts workers on demand.
     pub pool_times: Vec<PoolHours>,
-    /// Events, to be marked in figures.
+    /// The scenario's events, such as a crash, which charts mark on their time axis.
     pub marks: Vec<Mark>,
     /// A row for each task with an outcome, if `RunOptions::lists_tasks` is set. Not in the JSON.
     #[serde(skip)]
     pub tasks: Vec<TaskRow>,
     /// A histogram of the run times of successful results.
     pub run_times: Vec<Bar>,
-    /// The run time in seconds above which an attempt is aborted as a straggler, by category.
+    /// Maps each category to its straggler threshold: the run time in seconds above which an
+    /// attempt is aborted.
     pub abort_lines: BTreeMap<String, f64>,
-    /// Values that were published for a real system, each with the simulated value.
+    /// The scenario's `[claims]`: values reported for a real system, each beside the simulated
+    /// value.
     pub claims: Vec<PublishedFigure>,
     /// Simulated events.
     pub events: u64,
-    /// Inputs handled by all state machines.
+    /// The number of inputs, such as messages and timer ticks, that all state machines handled.
     pub inputs: u64,
     /// Wall-clock seconds that the simulation took; 0 until the caller sets it. Does not affect
     /// `trace_hash`.
@@ -100,7 +102,7 @@ pub struct RunReport {
 /// A simulation's worker utilization and bottleneck, measured from the first submit.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Scaling {
-    /// Whether the scenario has `costs`.
+    /// Whether the scenario sets `costs`, which simulates the CPU time of masters and foremen.
     pub has_costs: bool,
     /// Successful results per second.
     pub throughput_per_s: f64,

@@ -1,5 +1,7 @@
-//! Converts a scenario's `[[work]]` tables to the submits (templates and tasks) that a real user
-//! would send. Tasks are either listed (one per row, or "job", of a job list) or generated from a
+//! Converts a scenario's `[[work]]` tables to the submits that a real user would send. A submit
+//! consists of tasks and a template, which holds their common settings.
+//!
+//! A table either lists its tasks, one per row ("job") of a job list, or has them generated from a
 //! count.
 //!
 //! Jobs with the same settings have the same "kind" and share a template. A job's "links" are its
@@ -26,22 +28,22 @@ use crate::user::{GeneratedTasks, UserAction};
 /// One person's submits, in chronological order.
 pub(super) type Submits = Vec<(Time, UserAction)>;
 
-/// Builds one person's submits. Dependencies refer to that person's tasks by their 1-based
-/// position.
+/// Builds one person's submits. Tasks are numbered 1, 2, 3 and so on as they are added, and
+/// dependencies refer to these numbers.
 #[derive(Default)]
 struct SubmitPlan<'a> {
-    /// Distinguishes the files of different masters.
+    /// Mixed into the seeds of files, so that different masters get different files.
     salt: u64,
     actions: Submits,
     task_count: u64,
-    /// The position of the last submit's first task.
+    /// The number of the last submit's first task.
     last_submit_first_task: u64,
     /// The space left in the last submit's frame.
     free_bytes: usize,
-    /// The ID and submit time of each listed task that is part of a dependency graph, by table and
-    /// position.
+    /// Maps `(table index, job number)` to `(task number, submit time)` for each job with links, so
+    /// that later jobs can depend on it.
     graph_tasks: BTreeMap<(usize, usize), (TaskId, Span)>,
-    /// The ID ranges of the generated tasks, by category.
+    /// For each category, the dependencies that make a task wait for all its generated tasks.
     generated_ranges: BTreeMap<&'a str, Vec<Dependency>>,
 }
 
@@ -50,12 +52,14 @@ struct SubmitPlan<'a> {
 struct Entry {
     at: Time,
     work: usize,
-    /// See [`TaskLinks::order`].
+    /// The job's position in topological order, so that predecessors are submitted first.
     graph_order: usize,
+    /// The job's row in the job list, or `None` for generated tasks.
     row: Option<usize>,
 }
 
-/// Returns the submits to `master` by person. The owner, who has no name, is always included.
+/// Returns the submits to `master`, by the submitter's name. The key `None` stands for the master's
+/// owner, and is always present.
 pub(super) fn plan(
     all_work: &[WorkSpec],
     master: &str,
@@ -227,9 +231,9 @@ impl<'a> SubmitPlan<'a> {
                 kind,
             }
         };
-        // Decide how each input reaches the task. The input becomes a dependency on the task that
-        // writes it if both tasks are submitted at the same time, or if the file stays at a site.
-        // Otherwise the user has already downloaded the file, and uploads it as a plain input.
+        // Suppose task B reads a file that task A writes. If both are submitted at the same time,
+        // or the file stays at a site, B gets a dependency on A's output. Otherwise the user is
+        // assumed to have downloaded the file, and uploads it as a plain input of B.
         let submit_time = |number: usize| self.graph_tasks[&(work.table, number)].1;
         let writer_of = |file: &LinkedFile| {
             file.writer.filter(|writer| {
@@ -275,7 +279,7 @@ pub(super) fn named_input(work: &WorkSpec, file: &LinkedFile) -> InputFile {
     }
 }
 
-/// Returns a template for each of [`WorkSpec::kinds`].
+/// Returns a template for each kind of job in `work`.
 fn templates_of(work: &WorkSpec) -> Vec<Arc<Template>> {
     let common = common_template(work);
     let template_for = |kind: &JobKind| Template {

@@ -1,4 +1,8 @@
 //! Simulator tests with small scenarios whose results can be calculated by hand.
+//!
+//! In a pool, `at_once` is the initial number of workers, `queue` their wait in the batch queue,
+//! `eviction` how long they run before an eviction, and `stays` for how long evicted workers are
+//! restarted. In a report, `assigned` counts attempts and `received` counts successful results.
 
 use crate::run::{RunOptions, RunReport, run};
 use crate::scenario::Scenario;
@@ -231,7 +235,8 @@ fn results_and_waits_are_shown_by_master_category_pool_and_site() {
     let [c, d] = ["c", "d"].map(|name| group("category", name));
     assert_eq!((c.received, c.failed, d.received, d.failed), (10, 0, 0, 2));
     assert_eq!((c.goodput, d.goodput), (1.0, 0.0));
-    // Category `c` takes five rounds of a minute each; then category `d` starts.
+    // Category `c` takes five rounds of a minute each, so its median task starts at 120 s and ends
+    // at 180 s. Category `d` then runs from 300 s to 480 s.
     assert!((118.0..121.0).contains(&c.wait_p50_s), "{}", c.wait_p50_s);
     assert!((300.0..303.0).contains(&d.wait_p50_s), "{}", d.wait_p50_s);
     for (by, name) in [("master", "m"), ("pool", "p"), ("site", "p")] {
@@ -265,6 +270,7 @@ fn evictions_below_a_foreman_are_reported_as_evictions() {
 fn stragglers_are_judged_by_their_category() {
     let mut text = TWO_CORES.replace("run =", "fast_abort = 2\nrun =");
     text += "[[work]]\ncategory = \"d\"\ntasks = 20\nrun = \"3min\"\nfast_abort = 3\n";
+    // The thresholds are 2 times 60 s, and 3 times 180 s.
     let thresholds: Vec<_> = simulate(&text, 1).abort_lines.into_iter().collect();
     assert_eq!(
         thresholds,
@@ -296,6 +302,8 @@ fn on_demand_pool_starts_workers_for_waiting_tasks() {
         panic!("{:?}", report.pool_times);
     };
     let minutes = [time.queued_h, time.used_h, time.idle_h].map(|hours| hours * 60.0);
+    // Three workers queue for 30 s each, and 11 tasks run for a minute each. The idle time is
+    // mostly the first two workers' one-minute timeout.
     let expected = [1.5, 11.0, 2.5];
     let is_near = |(measured, expected): (&f64, &f64)| (measured - expected).abs() < 1.0;
     assert!(minutes.iter().zip(&expected).all(is_near), "{minutes:?}");
@@ -444,6 +452,7 @@ at_once = 10
 "#,
         1,
     );
+    // The 40 short tasks arrive at 3,600 s. No long task can have finished by 7,500 s.
     let early_results = report.timeline.iter().filter(|point| point.at_s < 7_500);
     let early_results = early_results.map(|point| point.received).max();
     assert_eq!(
@@ -496,6 +505,8 @@ fn closing_hours_and_outages_evict_all_workers() {
         report.makespan_s
     );
     assert_eq!(report.losses["evicted"], 2);
+    // Four tasks finish in each 150 s between outages. Ten tasks therefore take two cycles of 750 s
+    // plus one minute, and each outage evicts two tasks.
     let text = TWO_CORES.to_owned() + "outages = { every = \"150s\", lasts = \"10min\" }\n";
     let report = simulate(&text, 1);
     assert!(report.is_complete);

@@ -46,7 +46,8 @@ pub enum Dist {
     Measured(MeasuredTimes),
 }
 
-/// The minimum Weibull shape. At this value, the mean is already 10 factorial times the scale.
+/// The minimum Weibull shape. The tail is already extreme at this value: the mean is 3.6 million
+/// times the scale parameter.
 pub const SHAPE_MIN: f64 = 0.1;
 /// The maximum Weibull shape. At this value, the distribution is nearly constant.
 pub const SHAPE_MAX: f64 = 100.0;
@@ -110,8 +111,8 @@ fn to_span(seconds: f64) -> Span {
     Span((seconds * 1e6).round() as u64)
 }
 
-/// Draws a number strictly between 0 and 1: an odd multiple of 2^-54. This limits exponential times
-/// to 38 times their mean.
+/// Draws a uniform number between 0 and 1. It is at least 2^-54, so its logarithm is finite, and an
+/// exponential time is at most 38 times its mean.
 fn draw_unit(rng: &mut Rng) -> f64 {
     ((rng.next() >> 11) as f64 + 0.5) / (1_u64 << 53) as f64
 }
@@ -183,7 +184,6 @@ mod tests {
 
     /// Distributions with their means and standard deviations in seconds.
     fn cases() -> Vec<(Dist, f64, f64)> {
-        // Some cases swap these two durations, to get a deviation below the mean.
         let [mean, sd] = [600, 1_200].map(|seconds| Duration(Span::secs(seconds)));
         let zero = Duration::default();
         let trace = MeasuredTimes::read("60\n120\n180\n", None).unwrap();

@@ -78,12 +78,14 @@ struct OpenAttempt {
     attempt_no: AttemptNo,
     leased_at: Time,
     reached_worker_at: Time,
-    /// The attempt's worker, as `(actor ID, death count when the attempt arrived)`. If the count in
-    /// `worker_deaths` is higher, the worker has died since.
+    /// The attempt's worker, as `(actor ID, times it had died before the attempt arrived)`. A
+    /// restarted worker keeps its ID, so a higher count in `worker_deaths` shows that it has died
+    /// since.
     worker: Option<(u32, u32)>,
     ended_at: Option<Time>,
     cores_milli: u32,
-    /// The report groups of the run, once it has started.
+    /// The master, category, pool and site under which the run is reported. `None` until the run
+    /// starts.
     groups: Option<RunGroups>,
     started_at: Option<Time>,
     /// Whether an earlier attempt at the task had begun.
@@ -112,8 +114,8 @@ pub(super) struct AttemptMetrics {
     running: BTreeMap<(AttemptId, ActorId), ActiveRun>,
     /// The tasks that failed because a dependency was not met.
     failed_by_dependency: BTreeSet<TaskKey>,
-    /// Unfinished tasks that were sent to a site's reserve, from which the site may start them
-    /// without a lease.
+    /// Unfinished tasks in a site's reserve: spare tasks that the site may start without a lease
+    /// while its master does not answer.
     pub reserved: BTreeSet<TaskKey>,
     pub groups: Groups,
     pub submit_times: SubmitTimes,
@@ -271,6 +273,7 @@ impl AttemptMetrics {
             open.worker = Some((worker.0 as u32, deaths));
             open.reached_worker_at = now;
             let waited = now.since(open.leased_at);
+            // Lease to worker.
             self.hop_latencies[0].1.add(waited);
         }
     }
@@ -299,6 +302,7 @@ impl AttemptMetrics {
                 .filter(|_| !open.has_run)
                 .map(|submitted| now.since(submitted));
             let start_delay = now.since(open.reached_worker_at);
+            // Worker to start.
             self.hop_latencies[1].1.add(start_delay);
         }
         self.groups.add_start(groups, waited);
@@ -330,6 +334,7 @@ impl AttemptMetrics {
             if let AttemptEnd::Lost(loss) = &report.end
                 && let Some(open) = self.find_attempt(attempt)
             {
+                // An attempt without `groups` never started.
                 let is_returned =
                     matches!(loss, Loss::Evicted | Loss::Returned) && open.groups.is_none();
                 let cause = if is_returned {
@@ -344,8 +349,9 @@ impl AttemptMetrics {
 
     /// Records that a parent cancelled attempts.
     ///
-    /// If an attempt's replacement was leased at the same instant, the attempt has already been
-    /// counted as `LinkLost`. That count is moved to `Cancelled`.
+    /// A master may lease attempt 2 and cancel attempt 1 at the same instant. If the lease is seen
+    /// first, attempt 1 has no known cause yet and is counted as `LinkLost`. This method then moves
+    /// that count to `Cancelled`.
     pub fn attempts_cancelled(&mut self, now: Time, cancel: &Cancel) {
         for (task, attempt_no) in &cancel.attempts {
             let key = TaskKey {
@@ -381,7 +387,9 @@ impl AttemptMetrics {
             let is_new_dependency_failure =
                 matches!(outcome.kind, OutcomeKind::GivenUp(Failure::Dependency(_)))
                     && self.failed_by_dependency.insert(key);
-            // Count each outcome once. A redelivered outcome has no open attempt.
+            // An outcome may be delivered twice. The first delivery removes the open attempt, so
+            // the second is not counted. A task whose dependency failed has no attempt, so
+            // `failed_by_dependency` detects its repeats.
             if let Some(open) = tasks.and_then(|tasks| tasks.remove(&outcome.task)) {
                 self.latest_outcome = now;
                 let began = self.first_submit.unwrap_or_default();
@@ -469,8 +477,10 @@ impl AttemptMetrics {
             self.groups.add_result(groups, wall, core_us);
         }
         if let Some(ended) = open.ended_at {
+            // End to user.
             self.hop_latencies[2].1.add(now.since(ended));
         }
+        // Lease to user.
         self.hop_latencies[3].1.add(now.since(open.leased_at));
     }
 

@@ -19,11 +19,12 @@ pub(super) struct FileTraffic {
 }
 
 impl FileTraffic {
-    /// Creates the counters, with an entry for each named input that several tasks of a job list
-    /// read.
+    /// Creates the counters. A file in the scenario's job lists gets its own counter if several
+    /// tasks read it and no task writes it.
     pub fn new(scenario: &Scenario) -> FileTraffic {
         let mut shared = BTreeMap::new();
         for work in &scenario.work {
+            // A job's `links` hold its dependencies and files.
             let links = work.listed().iter().flat_map(|job| &job.links);
             for file in links
                 .flat_map(|links| &links.inputs)
@@ -50,7 +51,7 @@ impl FileTraffic {
         }
     }
 
-    /// Adds the shared inputs of a template.
+    /// Adds a counter for each input in `template`, the settings that all tasks of a submit share.
     pub fn add_shared_inputs(&mut self, template: &Template) {
         for input in &template.inputs {
             let entry = self.shared.entry(input.file.digest);
@@ -62,7 +63,8 @@ impl FileTraffic {
         }
     }
 
-    /// Counts a file that arrived at an actor of this `level`.
+    /// Counts a file that arrived at a process whose role is `level`. A file without its own
+    /// counter is an input if it came from the parent, and otherwise a result.
     pub fn file_arrived(
         &mut self,
         digest: Digest,

@@ -37,7 +37,7 @@ pub(super) type RunGroups = [u16; 4];
 pub(super) struct Groups {
     groups: Vec<Group>,
     index_by_name: BTreeMap<(GroupKind, String), u16>,
-    /// The pool group and the site group of each scenario pool.
+    /// For each pool of the scenario, two indices into `groups`: `[the pool, its site]`.
     pool_groups: Vec<[u16; 2]>,
 }
 
@@ -182,7 +182,8 @@ impl Groups {
     }
 }
 
-/// The time of each submit, by its first task.
+/// The time of each submit, keyed by its first task. If submits begin at tasks 1 and 50, task 30
+/// belongs to the first.
 #[derive(Debug, Default)]
 pub(super) struct SubmitTimes(BTreeMap<TaskKey, Time>);
 

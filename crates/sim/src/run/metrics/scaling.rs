@@ -33,6 +33,7 @@ pub(super) fn measure(scenario: &Scenario, world: &World<RoleMachine, RunMetrics
     let available_core_us =
         (metrics.present_core_us(world.now()) - metrics.core_us_before_submit).max(1) as f64;
     let share = |busy_s: f64| (busy_s / makespan_s).clamp(0.0, 1.0);
+    // Watched processors and channels are `(name, ID)` pairs.
     let max_cpu_load = |role: Role| {
         let hosts = metrics
             .watched
@@ -82,8 +83,8 @@ pub(super) fn measure(scenario: &Scenario, world: &World<RoleMachine, RunMetrics
         master_load: max_cpu_load(Role::Master),
         foreman_load: max_cpu_load(Role::Foreman),
         worker_load,
-        // If the workers are nearly always busy, they are the bottleneck, even if a master or
-        // foreman has a higher load.
+        // If the workers' slots are nearly always busy, they are the bottleneck even if a CPU, link
+        // or disk has a higher load. Only the critical path takes precedence.
         bottleneck: if worker_load >= FULL_LOAD && most_loaded != CHAIN {
             SLOTS
         } else {
@@ -100,8 +101,8 @@ fn is_limiting(resource: &ResourceLoad) -> bool {
     resource.load >= LIMITING_SLOT_LOAD || resource.load >= LIMITING_LOAD && resource.name != SLOTS
 }
 
-/// Returns the lower bounds on the makespan that hold for any number of workers, in seconds, each
-/// with its reason.
+/// Returns three lower bounds on the makespan that hold for any number of workers, as `(name,
+/// seconds)`: the critical path, the time of the last submit, and the limit on concurrent tasks.
 fn makespan_lower_bounds(scenario: &Scenario, metrics: &RunMetrics) -> [(&'static str, f64); 3] {
     let attempts = &metrics.attempts;
     let (mut last_submit, mut jobs_limit_bound_s) = (Span::ZERO, 0.0_f64);
@@ -109,6 +110,7 @@ fn makespan_lower_bounds(scenario: &Scenario, metrics: &RunMetrics) -> [(&'stati
     for work in &scenario.work {
         let mean_s = |category: &str| attempts.groups.mean_run_time_s(category).unwrap_or(0.0);
         last_submit = last_submit.max(work.last_submit().0);
+        // A category that waits for another category ends one mean run time after it.
         let predecessor_end_s = work
             .after
             .as_ref()
@@ -117,6 +119,7 @@ fn makespan_lower_bounds(scenario: &Scenario, metrics: &RunMetrics) -> [(&'stati
             &work.category,
             predecessor_end_s.unwrap_or(0.0) + mean_s(&work.category),
         );
+        // Sum the run times. Tasks without a run time in a job list get their category's mean.
         let generated = work.tasks - work.listed().len() as u64;
         let (mut total_s, kinds) = (generated as f64 * mean_s(&work.category), work.kinds());
         for job in work.listed() {
@@ -134,7 +137,8 @@ fn makespan_lower_bounds(scenario: &Scenario, metrics: &RunMetrics) -> [(&'stati
                 .map_or(0.0, |limit| total_s / f64::from(limit)),
         );
     }
-    // Find the critical path by visiting the listed jobs in topological order.
+    // Find the critical path through the job lists. In topological order, each job starts when its
+    // last predecessor ends. A job is identified by its `[[work]]` table and its number.
     graph_jobs.sort_by_key(|(_, links, _)| links.order);
     let mut earliest_end_s = BTreeMap::new();
     for (table, links, run_s) in graph_jobs {
@@ -166,9 +170,9 @@ fn makespan_lower_bounds(scenario: &Scenario, metrics: &RunMetrics) -> [(&'stati
 const SLOTS: &str = "slots of the workers";
 const CHAIN: &str = "longest task or chain";
 const NO_BOTTLENECK: &str = "none: slots wait for round trips, syncs or other tasks";
-/// The utilization above which the workers count as the bottleneck.
+/// From this load on, the slots are the bottleneck even if a CPU, link or disk is busier.
 const FULL_LOAD: f64 = 0.9;
-/// The minimum load at which a resource can be the bottleneck.
+/// The most loaded resource is the bottleneck only if it has at least this load.
 const LIMITING_LOAD: f64 = 0.5;
 /// The minimum load at which slots can be the bottleneck. This is higher than `LIMITING_LOAD`,
 /// because slots are often half busy even though more workers would not help.

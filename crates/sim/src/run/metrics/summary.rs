@@ -20,6 +20,9 @@ use crate::world::World;
 const HISTOGRAM_BARS: u64 = 40;
 
 /// Returns the report of a finished run.
+///
+/// `job_time` is the time used by each pool's batch jobs. `ended_pools` says when each pool ran out
+/// of workers for good. Both are keyed by pool name.
 pub(in crate::run) fn make_report(
     scenario: &Scenario,
     options: &RunOptions,
@@ -28,7 +31,6 @@ pub(in crate::run) fn make_report(
     ended_pools: BTreeMap<String, f64>,
     submitted: u64,
 ) -> RunReport {
-    // `(inputs handled, nanoseconds taken)`.
     let cost = masters_cost(&world);
     let inputs = total_inputs_handled(&world);
     let (events, now) = (world.event_count(), world.now());
@@ -70,6 +72,7 @@ pub(in crate::run) fn make_report(
         is_complete,
         ended_pools: ended_pools.into_iter().filter(|_| !is_complete).collect(),
         links,
+        // The masters are the top of the hierarchy.
         top: MastersLoad {
             messages,
             bytes,
@@ -128,6 +131,7 @@ fn core_days(metrics: &RunMetrics, now: Time) -> CoreDays {
 }
 
 fn core_days_from(core_us: u128) -> f64 {
+    // A day has 86,400 million microseconds.
     core_us as f64 / 86_400e6
 }
 
@@ -221,6 +225,7 @@ fn abort_lines(scenario: &Scenario, groups: &Groups) -> AbortThresholds {
     let mut thresholds = AbortThresholds::new();
     for work in &scenario.work {
         thresholds.extend(work.kinds().iter().filter_map(|kind| {
+            // With `fast_abort = 3`, a straggler takes over three times the mean run time.
             let threshold = work.fast_abort? * groups.mean_run_time_s(&kind.category)?;
             Some((kind.category.clone(), threshold))
         }));

@@ -52,12 +52,14 @@ fn f8_site_runs_its_reserve_then_releases_its_batch_jobs() {
         work_keys: "own_input = '1MB'",
         ..Campaign::default()
     };
+    // Ask for a 12-hour reserve, and suspend the master for almost the whole day.
     let report = campaign.simulate_day(
         12,
         "[[event]],at = '2min',do = 'suspend',name = 'm',lasts = '1437min'",
     );
 
-    // No run time has been measured yet, so the reserve holds 32 tasks for each of the 8 slots.
+    // No task has finished when the master is suspended, so 12 hours cannot be converted to a
+    // number of tasks. The reserve then holds 32 tasks for each of the 8 slots.
     assert_eq!(report.received, 8 * 32);
     let idle_hours: f64 = report.pool_times.iter().map(|time| time.idle_h).sum();
     assert!(idle_hours < 1.0, "{idle_hours}");
@@ -96,6 +98,7 @@ impl Campaign {
             "{self:?}"
         );
 
+        // With a 12-hour reserve: no outage, the master's outage, and one site cut off.
         for (events, min_finished) in [
             ("", 0.98),
             (outage, 0.95),

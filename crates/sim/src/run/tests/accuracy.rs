@@ -40,6 +40,7 @@ fn simulated_times_are_within_a_tenth_of_the_measured_times() {
 
 #[test]
 fn the_comparison_rejects_a_wrong_model() {
+    // Each override makes the scenario differ from the real run, so its times must be wrong.
     for (name, change) in [
         ("memory", "pool.pool1.memory=1TB"),
         ("people", "submitter=none"),

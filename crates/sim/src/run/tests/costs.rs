@@ -3,6 +3,8 @@
 
 use super::*;
 
+/// 48 workers run tasks of 2 s on average, and all costs are zero. The site has `count = 0`
+/// foremen, so the workers connect directly to the master.
 const CAMPUS: &str = r#"
 costs = { handshake = "0s", connection = "0s", wake_up = "0s", message = "0s", task = "0s", file = "0s" }
 [[master]]
@@ -26,22 +28,27 @@ run = { uniform = { low = "1s", high = "3s" } }
 #[test]
 fn bottleneck_limits_throughput_and_is_reported() {
     for (overrides, expected_per_s, bottleneck) in [
+        // 48 workers / 2 s.
         ("", 24.0, "slots"),
+        // The next three cases each cost the master about 400 ms of CPU time per task.
         ("costs.task=400ms", 2.5, "processor"),
         ("costs.task=100ms processor_speed=0.25", 2.5, "processor"),
         ("costs.task=200ms costs.connection=10ms", 2.6, "processor"),
+        // 1 MB per task at 5 MB/s.
         ("output=1MB costs.disk_rate=5MB/s", 5.0, "disk"),
         (
             "own_input=1MB costs.transfer_rate=5MB/s",
             5.0,
             "transfer rate",
         ),
+        // Only 95% of a link's bandwidth carries payload.
         ("own_input=1MB site.s.link.bandwidth=5MB/s", 4.75, "link"),
         (
             "own_input=1MB site.s.link.bandwidth=5MB/s site.s.count=4 shares_link=true",
             4.75,
             "link",
         ),
+        // 6 tasks at a time / 2 s.
         ("jobs=6", 3.0, "jobs"),
     ] {
         let report = simulate_with_overrides(CAMPUS, overrides).scaling;
@@ -55,6 +62,7 @@ fn bottleneck_limits_throughput_and_is_reported() {
 
 #[test]
 fn foremen_relieve_the_master_and_keep_the_slots_busy() {
+    // A report's `top` is the load on the master.
     let [flat, with_foreman] = [0, 1].map(|count| {
         simulate_with_overrides(CAMPUS, &format!("costs=measured site.s.count={count}"))
     });
@@ -101,6 +109,8 @@ fn master_latency_applies_to_foreman_links() {
 
 #[test]
 fn input_and_output_transfers_overlap() {
+    // 190 kB take 2 s in each direction. That gives 0.5 tasks per second only if both directions
+    // are used at once.
     let overrides = "site.s.count=1 site.s.link.bandwidth=100kB/s tasks_per_worker=2 own_input=190kB output=190kB";
     assert_near(
         simulate_with_overrides(CAMPUS, overrides)
@@ -124,6 +134,8 @@ fn total_workers_includes_workers_added_by_events() {
 
 #[test]
 fn unqualified_override_does_not_match_published_figures() {
+    // `workers` is a key of `[claims]`, the table of published figures. Without the table's name,
+    // the override must be rejected.
     let set = [("workers".to_owned(), "2".to_owned())];
     assert!(Scenario::load(CAMPUS, &set, &mut |_| Err(String::new())).is_err());
 }

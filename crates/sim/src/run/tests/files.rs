@@ -79,8 +79,8 @@ fn a_shared_file_crosses_to_each_site_once() {
     assert_attempts_add_up(&report);
 }
 
-/// With cut-through forwarding, two 10 MB/s links in series take little longer than one (guarantee
-/// X6).
+/// A foreman forwards a file while it is still arriving, so two 10 MB/s links in series take little
+/// longer than one (guarantee X6).
 #[test]
 fn foreman_forwards_a_file_while_it_arrives() {
     let lan = "link = { latency = \"10ms\", bandwidth = \"10MB/s\" }\nlan = { latency = \"1ms\", bandwidth = \"10MB/s\" }";
@@ -143,7 +143,8 @@ fn sites_share_the_link_of_their_master() {
         .replace("tasks = 80", "tasks = 2")
         .replace("at_once = 4", "at_once = 1");
     let report = simulate(&text, 3);
-    // Each site could fetch its file in 15 s, but the master sends only 15 MB/s in total.
+    // Each site could fetch its 150 MB in 15 s, but the master sends only 15 MB/s in total. The two
+    // files therefore take 20 s, and the tasks another 30 s.
     assert!(
         (50.0..51.0).contains(&report.makespan_s),
         "{}",
@@ -165,11 +166,13 @@ fn direct_workers_share_files_and_are_slowed_by_packet_loss() {
             + &pool("there");
         let report = simulate(&text, 1);
         let sent = ["here", "there"].map(|pool| link_report(&report, "m", pool).files_down);
-        // Two workers of each campus fetch the shared file from the master, and the others from
-        // their peers.
+        // Two workers of each pool fetch the shared file from the master, and the others from their
+        // peers.
         assert_eq!(sent, [2 * 100_000_000; 2]);
+        // Subtract the tasks' run time.
         report.makespan_s - 60.0
     };
+    // Two copies of 100 MB take 20 s at 10 MB/s, and 25 s if a fifth of the packets are lost.
     let (clean, lossy) = (makespan(0.0), makespan(0.2));
     assert!((20.0..21.0).contains(&clean), "{clean}");
     assert!((25.0..26.0).contains(&lossy), "{lossy}");

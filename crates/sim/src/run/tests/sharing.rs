@@ -29,6 +29,7 @@ fn find_delays(workload: &Workload, ends: &[Vec<u64>]) -> Vec<String> {
             delays.push(format!("{metric}: {actual} s instead of {expected} s"));
         }
     };
+    // The whole workload may take 115% of the reference's time, and a submit's mean task 150%.
     compare("the last task".to_owned(), 115, &|ends| {
         *ends.iter().flatten().max().unwrap()
     });
@@ -45,9 +46,9 @@ fn find_delays(workload: &Workload, ends: &[Vec<u64>]) -> Vec<String> {
 /// Returns a message for each kind of waste in a simulation: too many assignments, too many
 /// transferred bytes or too many batch jobs.
 fn find_waste(workload: &Workload, report: &RunReport) -> Vec<String> {
-    // Allow extra assignments for tasks with dependencies. The master leases these tasks to a site
-    // in advance. The site returns them if no slot is free, or if a task of higher priority is
-    // waiting.
+    // A task with dependencies may be assigned several times. The master leases it to a site before
+    // its predecessor ends, and the site returns it if no slot is free or an urgent task (one of
+    // higher priority) is waiting.
     let submits = workload.submits.iter();
     let dependent: usize = submits
         .clone()
@@ -64,7 +65,8 @@ fn find_waste(workload: &Workload, report: &RunReport) -> Vec<String> {
         .iter()
         .filter(|link| link.upper.starts_with("project"));
     let sent_mb = links.map(|link| link.files_down).sum::<u64>() / 1_000_000;
-    // The pool `sized` fits its batch jobs to the waiting tasks. Each worker is one job.
+    // The pool named `sized` requests batch jobs that match the waiting tasks. It should reuse each
+    // job (one worker) for about four tasks or more.
     let in_sized_jobs = report.tasks.iter().filter(|task| task.pool == "sized");
     let jobs = BTreeSet::from_iter(in_sized_jobs.clone().map(|task| &task.worker));
     [
@@ -146,6 +148,7 @@ const ONE_WORKER: &str = "[[master]]\nname = 'm'\n\
     [[pool]]\nname = 'p'\nmachines = 1\nat_once = 1\ncores = 8\ngpus = 2\n\
     [[work]]\ncategory = 'c'\ntasks = 8\nrun = '1h'\n";
 
+/// Eight one-hour tasks take four hours on two GPUs.
 #[test]
 fn gpus_limit_the_tasks_that_run_at_once() {
     assert_near(
@@ -183,6 +186,7 @@ fn a_time_limit_that_no_job_offers_is_reported() {
             .notes
             .len()
     };
+    // A 2-hour batch job cannot give a task the full 2 hours, so that limit gets a note.
     assert_eq!((notes("90min"), notes("2h")), (0, 1));
 }
 
@@ -267,6 +271,8 @@ fn unmeasured_short_tasks_use_a_worker_that_is_reserved_for_hours() {
             "tasks = 70,run = '10min',at = '2min'",
         ],
     );
+    // The worker is reserved for the wide task `c1`, which must wait 1,200 minutes for `c0`. The
+    // short tasks `c2` use the seven free cores meanwhile, without delaying `c1`.
     assert!(last_minute(&report, "c2") < 150);
     assert_eq!(last_minute(&report, "c1"), 1_201);
 }
@@ -307,6 +313,7 @@ fn s4_a_site_with_a_slow_uplink_gets_only_as_many_tasks_as_it_uploads() {
                [[pool]]\nname = 'q'\nsite = 'far'\nmachines = 8\nat_once = 8\n";
 
     let alone = last_minute(&simulate_with_overrides(near, ""), "c");
+    // Adding the far site must slow the work down by less than 10%.
     let together = last_minute(&simulate_with_overrides(&format!("{near}{far}"), ""), "c");
 
     assert!(

@@ -5,7 +5,8 @@ use crate::scenario::shipped;
 
 const HOUR: f64 = 3_600.0;
 
-/// Returns the number that precedes `unit` in the results stated in `text`.
+/// Reads a number from a scenario's description. For example, returns 3.5 for the unit "days" and
+/// the text "# Results: about 3.5 days".
 fn stated_result(text: &str, unit: &str) -> f64 {
     let (_, results) = text.split_once("# Results:").unwrap();
     let (before, _) = results.split_once(unit).unwrap();
@@ -29,6 +30,7 @@ fn campuses_matches_description() {
             .map(|task| task.ended_s);
         assert_near(ends.fold(0.0, f64::max), report.makespan_s, 0.1);
     }
+    // Each of the three shared 200 MiB files is sent to four foremen.
     let shared = report.files.iter().filter(|file| file.bytes == 200 << 20);
     assert_eq!(Vec::from_iter(shared.map(|file| file.to_foremen)), [4; 3]);
 }
@@ -59,6 +61,8 @@ fn flat_vs_hierarchy_matches_description() {
         (sent - report.received * 4_096) >> 26
     };
     let flat = "site.foreman.count=0 pool.node.site=none machines=512 at_once=512";
+    // The master sends the shared file 1 to 4 times without foremen, because workers pass it on to
+    // each other. With foremen, it sends one copy to each of the 8.
     for (overrides, expected) in [(flat, 1..=4), ("", 8..=8)] {
         let report = simulate_with_overrides(text, overrides);
         assert_near(
@@ -104,6 +108,7 @@ fn replica_exchange_matches_description() {
     let report = simulate_with_overrides(text, "");
     assert_near(report.makespan_s, stated_result(text, "hours") * HOUR, 0.1);
     assert!(report.goodput > 1.0 - stated_result(text, "%") / 100.0);
+    // `(hours since the start, running workers)`.
     for (hours, expected) in [
         (0.9, 100.0),
         (1.9, 250.0),

@@ -43,6 +43,7 @@ fn each_job_of_a_list_runs_once_at_its_time() {
             task.ended_s.round(),
         )
     });
+    // Each row is `(category, cores, start in seconds, end in seconds)`.
     let rows: Vec<_> = rows.collect();
     assert_eq!(
         rows,
@@ -104,6 +105,8 @@ fn a_pool_sizes_its_jobs_only_if_the_scenario_asks_for_it() {
         )
     };
 
+    // Two whole 4-core machines run the eight 2-core tasks in two rounds. Two batch jobs sized to 2
+    // cores need four rounds.
     let (whole, sized) = (run_pool(false), run_pool(true));
 
     assert_near(whole.makespan_s, 2.0 * 3_600.0, 0.01);
@@ -124,6 +127,7 @@ fn a_suspended_master_gets_no_results_and_continues_when_it_wakes_up() {
         .tasks
         .iter()
         .map(|task| (task.ended_s as u64 / 600, task.attempts));
-    // Each pair is a task's end time, in units of 10 minutes, and its number of attempts.
+    // Each pair is `(end time in units of 10 minutes, attempts)`. The first result arrives after 1
+    // h, the second when the master wakes up at 9.5 h, and the third an hour later.
     assert_eq!(Vec::from_iter(ends), [(6, 1), (57, 1), (63, 1)]);
 }

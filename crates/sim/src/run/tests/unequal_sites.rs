@@ -19,13 +19,15 @@ fn s4_a_slow_site_delays_neither_a_later_batch_nor_a_speculative_batch() {
         let batch = format!("tasks = 64,run = '10min',{keys}");
         let sites = site_toml("near", "1Gbit/s", "at_once = 2") + &slow;
         let report = simulate_submits(&sites, &[&batch, &format!("{batch},at = '10h'")]);
-        // The near site alone would need four rounds of 10 minutes per batch.
+        // The near site alone would need four rounds of 10 minutes per submit. During the first
+        // submit (`c0`), the far site is not yet known to be slow. By the second (`c1`), it is.
         assert!(
             makespan_minutes(&report, "c0") > 90,
-            "the slow site delays the first batch"
+            "the slow site delays the first submit"
         );
         assert!(makespan_minutes(&report, "c1") < 50, "{keys}");
         let report = simulate_submits(&sites, &[&format!("{batch},speculate = 2")]);
+        // With speculation, slow tasks get a second attempt, so even the first submit is quick.
         assert!(makespan_minutes(&report, "c0") < 56, "{keys}");
     }
 }
@@ -40,6 +42,7 @@ fn site_that_ran_long_tasks_is_not_mistaken_for_slow() {
         &sites,
         &[uneven, "cores = 4,tasks = 16,run = '3min',at = '1h'"],
     );
+    // Both sites are still used: 16 tasks on 4 slots take four rounds of 3 minutes.
     assert_eq!(makespan_minutes(&report, "c1"), 12);
 }
 
@@ -66,6 +69,8 @@ fn s3_uncontended_gpus_do_not_reduce_core_share() {
             "tasks = 12,run = '10min',at = '30min',submitter = 'second'",
         ],
     );
+    // `second` holds both GPUs but still gets half of the 16 cores. Six of these are free for the
+    // 12 tasks, which take two rounds after a short wait.
     assert!(makespan_minutes(&report, "c2") < 35);
 }
 
@@ -79,11 +84,14 @@ fn s3_share_is_project_wide_even_if_tasks_fit_one_site() {
             "tasks = 10,run = '10min',cores = 8,at = '15min',submitter = 'second'",
         ],
     );
+    // The wide site's 8 cores are less than half of all 24, so `second` may keep that whole site
+    // for ten rounds of 10 minutes.
     assert!(makespan_minutes(&report, "c1") < 120);
 }
 
 #[test]
 fn a_table_with_rising_memory_needs_few_batch_jobs() {
+    // 32 one-minute tasks that request 200, 210, ..., 510 MiB.
     let rows = String::from_iter((20..52).map(|row| format!("60;{row}0MiB\n")));
     let report = simulate_submits(
         &site_toml(
@@ -96,8 +104,9 @@ fn a_table_with_rising_memory_needs_few_batch_jobs() {
     assert!(report.workers <= 8, "{}", report.workers);
 }
 
-/// The first batch waits twice in the 20-minute queue and takes about 70 minutes. The second batch
-/// waits once and takes about 50. The assertion compares tens of minutes.
+/// The first submit waits twice in the 20-minute queue, because the pool queues only a few jobs
+/// until its first worker connects. It takes about 70 minutes. The second submit waits once and
+/// takes about 50. The assertion compares tens of minutes.
 #[test]
 fn a_later_batch_waits_in_the_batch_queue_only_once() {
     let report = simulate_submits(
@@ -116,7 +125,8 @@ fn a_later_batch_waits_in_the_batch_queue_only_once() {
     );
 }
 
-/// Returns a site with a pool of eight-core workers.
+/// Returns a site with a pool of eight-core workers. In `pool_keys`, `at_once = N` starts N workers
+/// immediately, and `max_workers = N` starts up to N on demand.
 fn site_toml(name: &str, bandwidth: &str, pool_keys: &str) -> String {
     format!(
         "[[site]],name = '{name}',link.bandwidth = '{bandwidth}',\

@@ -84,6 +84,7 @@ fn graph_makespan_is_critical_path_or_serial_time() {
             as_table(&graph, "inputs"),
             as_wfformat(&graph),
         ] {
+            // `workers` replaces the 40 in the scenario's `total_workers = 40`.
             for (workers, expected_s) in [("40", critical_path), ("1", serial_s)] {
                 let report =
                     traces::simulate_with_files(&text.replace("40", workers), &[("graph", &list)]);
@@ -114,6 +115,8 @@ fn a_task_reads_a_file_whose_writer_has_ended_before_its_submit() {
             &[],
         )
     };
+    // The first task writes the 10-byte file `f`. The second is submitted at 500 s, reads `f` and
+    // runs for 100 s. Then test a chain of 301 tasks, each reading `f0` and the previous output.
     assert_near(run_rows("0,100,,f=10\n500,100,f,").makespan_s, 600.0, 0.01);
     let critical_path =
         String::from_iter((0..300).map(|n| format!("0,0.001,f0 f{n},f{}=10\n", n + 1)));
@@ -135,6 +138,7 @@ fn after_key_waits_for_named_category() {
 
 #[test]
 fn only_checkpoints_finish_tasks_that_outlast_their_workers() {
+    // Tasks need 5 h, but workers are stopped every 2 h (and restarted for 9 days).
     let long_tasks = "tasks=4 run=5h total_workers=4 walltime=2h stays=9d span=1d";
     assert_eq!(simulate_with_overrides(SITES, long_tasks).received, 0);
     for checkpoint_keys in ["checkpoint_every=7min", "checkpoint=1MB notice=5min"] {
@@ -172,6 +176,7 @@ impl PlacementPolicy for PreferSite {
 
 #[test]
 fn a_preference_or_a_policy_chooses_the_site() {
+    // Two sites, `s` and `t`, each with enough workers for all 15 tasks.
     let text = format!("{SITES}tasks = 15\nrun = '1min'\n[[site]]\nname = 't'\n[[pool]]\nname = 'q'\nsite = 't'\ntotal_workers = 20").replace("count = 2", "");
     for site in ["s", "t"] {
         assert_eq!(

@@ -41,6 +41,7 @@ fn simulated_tasks_match_the_job_list() {
             );
             for (task, row) in actual.iter().zip(expected) {
                 assert_eq!(task.submitted_s as u64, row.submit_s, "seed {seed}");
+                // Workers are named `SITE-POOL-NUMBER`.
                 assert!(task.worker.starts_with("s-p-"), "{task:?}");
             }
         }
@@ -49,6 +50,8 @@ fn simulated_tasks_match_the_job_list() {
 
 #[test]
 fn row_is_submitted_right_after_a_predecessor_listed_later() {
+    // `a` is listed first but waits for `c`, so it is submitted after `c`. `c` fails, so `a` does
+    // too.
     let table = "id,run_time,after,fails\na,1,c,\nb,1,,\nc,1,,1\nd,1,,\n";
 
     let mut tasks = simulate_with_files(SCENARIO, &[("jobs.csv", table)]).tasks;

@@ -1,5 +1,7 @@
 //! Resolves the predecessor and file names in a job list to a dependency graph. A task that reads a
 //! file depends on the task that writes it.
+//!
+//! Each row ("job") of the list is one task. A task's number is its row index, counted from 0.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,7 +34,7 @@ pub struct NamedFile {
 /// A task's resolved dependencies and files.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct TaskLinks {
-    /// The task's position in the list.
+    /// The task's number.
     pub number: usize,
     /// The task's position in the order of submission. That is the order of the rows, except that a
     /// task comes after its predecessors.
@@ -52,7 +54,7 @@ pub struct LinkedFile {
     pub name: RelPath,
     /// The size, if the list states one.
     pub bytes: Option<u64>,
-    /// The position of the task that writes the file.
+    /// The number of the task that writes the file, or `None` if the user supplies it.
     pub writer: Option<usize>,
     /// The number of tasks that read the file.
     pub readers: usize,

@@ -100,8 +100,9 @@ pub(super) fn schedule(workload: &Workload, order: Order) -> Vec<Vec<u64>> {
 /// Returns a submit's sort key for `Order::Shared`. `cores[project][person]` is the number of cores
 /// in use.
 ///
-/// Tasks that need a special worker come first. Ties go to the project with the fewest cores for
-/// its weight, then to the highest priority, and then to the person with the fewest cores.
+/// Tasks that fit no standard worker (they need a GPU or much memory) come first. Ties go to the
+/// project with the fewest cores in use for its weight, then to the highest priority, and then to
+/// the person with the fewest cores in use.
 fn service_order_key(
     workload: &Workload,
     submit: &Submit,
@@ -120,7 +121,8 @@ fn service_order_key(
     )
 }
 
-/// Returns the unstarted tasks that may start now. Task `i` waits for task `i - step_width`.
+/// Returns the unstarted tasks that may start now. A submit is a pipeline with `step_width` tasks
+/// per stage. With 10 tasks per stage, task 13 waits for task 3.
 fn ready_tasks(now: u64, submit: &Submit, ends: &[u64]) -> VecDeque<usize> {
     let ready_at = |task: usize| {
         task.checked_sub(submit.step_width)

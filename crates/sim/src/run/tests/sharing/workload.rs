@@ -14,8 +14,8 @@ pub(super) struct Submit {
     pub size: Size,
     pub at_s: u64,
     pub run_s: Vec<u64>,
-    /// The number of tasks in each stage of a pipeline. After the first stage, task `i` depends on
-    /// task `i - step_width`.
+    /// The number of tasks in each stage of a pipeline. With 10, tasks 0 to 9 are independent, task
+    /// 10 depends on task 0, task 11 on task 1, and so on.
     pub step_width: usize,
     has_time_limit: bool,
     /// The memory in megabytes and the time limit in seconds of each task. Empty if all tasks
@@ -44,6 +44,7 @@ pub(super) struct Workload {
     /// TOML for extra sites that contribute little, and that the reference scheduler ignores.
     extra_sites_toml: String,
     has_foremen: bool,
+    /// Whether batch jobs end after three hours.
     has_wall_times: bool,
 }
 
@@ -131,7 +132,8 @@ impl Workload {
                 site,
                 ..
             } = cluster;
-            // The first clusters are numbered like their sites, so this declares each site once.
+            // Declare each site once, with its first cluster. That is cluster 0 for site 0, cluster
+            // 1 for site 1, and so on.
             if self.has_foremen && number == *site {
                 text += &format!("[[site]]\nname = 'site{site}'\n");
             }
