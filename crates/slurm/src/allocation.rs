@@ -35,6 +35,9 @@ pub struct StepTask {
 
 impl Allocation {
     /// Returns the job number of the array, or the job's own number if it is not in an array.
+    ///
+    /// Elements have consecutive job numbers. If `--array=5-7` is job 12, the element with index 7
+    /// has position 2 and job number 14.
     pub fn array_number(&self) -> u64 {
         self.number
             .saturating_sub(self.element.map_or(0, |element| element.position))
@@ -206,6 +209,8 @@ mod tests {
             }),
             job,
         };
+        // `%x` gives the job name `50%j`, whose `%j` must stay. `%é` and the last `%` are not
+        // placeholders.
         let name = allocation.expand(
             "%x-%j-%A_%3a-%J-%t-%%j-%é%",
             Some(StepTask { step: 1, rank: 3 }),

@@ -28,13 +28,13 @@ use crate::spool::{ControlRequest, Run, SpooledJob};
 /// The name of the subcommand that runs the wrapper.
 pub const NAME: &str = "batch";
 
-/// How a script ended. The wrapper writes this value to standard error. The task's exit code cannot
-/// carry it, because some exit codes have a special meaning to the master.
+/// How a script ended. The wrapper writes this value to standard error instead of just exiting with
+/// the script's code, because the master would requeue a task that exits with `EXIT_CODE_RESTART`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ScriptEnd {
     Exit(i32),
     Signal(i32),
-    /// The job's attempt was interrupted, and the job must not run again.
+    /// An earlier attempt was interrupted, and `--no-requeue` forbids another attempt.
     Interrupted,
 }
 
@@ -90,6 +90,7 @@ pub async fn run(arguments: &[String]) -> Result<u8> {
                 ScriptEnd::Signal,
             )
             .report(),
+        // The user has asked to requeue the job.
         None => {
             files.write_attempt(&Run {
                 is_running: false,

@@ -12,8 +12,9 @@ use crate::job::{Element, SbatchJob};
 use crate::listing::{JobWithState, list_open};
 use crate::selection::{JobIds, JobSelection};
 
-/// The dependencies of one `sbatch` call: some apply to all its jobs, and some (`aftercorr`) only
-/// to the array element with a given index.
+/// The dependencies of one `sbatch` call. Most are common to all its jobs. Those of type
+/// `aftercorr` are kept by array index, because element 3 only waits for element 3 of the other
+/// array.
 #[derive(Debug, Default)]
 pub struct Dependencies {
     common: Vec<Dependency>,
@@ -41,7 +42,7 @@ impl Dependencies {
                     .extend(dependencies_on(&same_name_jobs, &DependencyKind::Ended));
                 continue;
             }
-            // A bare job ID inherits the previous dependency type.
+            // A bare job ID inherits the previous type, so `afterok:1,2` means `afterok:1:2`.
             let ids;
             (type_name, ids) = part.split_once(':').unwrap_or((type_name, part));
             let kind = match type_name {

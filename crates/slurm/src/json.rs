@@ -1,5 +1,7 @@
 //! Formats jobs for the `--json` option of the emulated Slurm commands. Only a subset of Slurm's
 //! fields is included.
+//!
+//! A job's `state()` is a pair such as `("RUNNING", "R")`, and its `exit()` is (exit code, signal).
 
 use serde_json::{Value, json};
 

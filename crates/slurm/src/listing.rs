@@ -50,8 +50,8 @@ pub async fn list_from(client: &Client, first: u64) -> Result<Vec<JobWithState>>
 /// Returns all unfinished jobs, and possibly some finished ones. It scans backwards from the newest
 /// task until it has seen every unfinished task.
 pub async fn list_open(client: &Client) -> Result<Vec<JobWithState>> {
-    // Read the last task ID before the counts. A task that is submitted between the two calls then
-    // makes the count too high, which lengthens the scan but misses no job.
+    // Read the last task ID before counting the unfinished tasks. If a task is submitted between
+    // the two calls, the scan looks for one task too many. It then takes longer, but misses no job.
     let numbering = client.numbering().await?;
     let tasks = client.status().await?.tasks;
     let (mut pages, mut unseen_open) = (Vec::new(), tasks.waiting + tasks.leased);
@@ -140,9 +140,9 @@ impl JobWithState {
     }
 
     pub fn state(&self) -> State {
-        // The master also reports a task as running while it is only queued at a worker. Check the
-        // job's spool files to see whether the script has started. Another user's spool files are
-        // unreadable, so assume that their job has started.
+        // The master also reports a task as running while it is only queued at a worker, so check
+        // the attempt file that a job writes when it starts. If not even the job's script is
+        // visible, the job belongs to another user, and we assume that it has started.
         let has_begun = || {
             self.run().map_or_else(
                 || !self.allocation.files().script().exists(),

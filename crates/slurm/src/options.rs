@@ -133,6 +133,7 @@ impl JobOptions {
             error: self.error.clone(),
             input: self.input.clone(),
             appends: self.open_mode.as_deref() == Some("append"),
+            // The argument 1 is the number of nodes.
             tasks: size.tasks_on_node(1),
             cpus_per_task: size.cpus_of_task(1),
             gpus: size.gpus_on_node(1).unwrap_or(0),

@@ -222,6 +222,7 @@ impl Row {
     fn cpu_time(&self) -> String {
         let is_measured = self.step.as_deref().is_none_or(|step| step == BATCH_STEP);
         match if is_measured {
+            // Microseconds to milliseconds.
             self.entry.record.cpu.0 / 1_000
         } else {
             0
@@ -243,6 +244,7 @@ const DEFAULT_FORMAT: &str = "JobID,JobName,Partition,Account,AllocCPUS,State,Ex
 
 #[rustfmt::skip]
 const FIELDS: &[Field<Row>] = &[
+    // Name, default width (negative means left-aligned), and value.
     named("JobID", -12, |row| row.with_step(row.entry.allocation.id())),
     named("JobIDRaw", -12, |row| row.with_step(row.entry.allocation.number.to_string())),
     named("JobName", 10, |row| row.name.clone()),

@@ -1,7 +1,8 @@
 //! Emulates `sbatch`: saves a script in a spool directory, and submits one task for the job or for
 //! each array element.
 //!
-//! The submitted tasks form a `TaskRange` of (first, last) IDs. The first ID is the job number.
+//! The submitted tasks form a `TaskRange` of (first, last) IDs. The first ID, `tasks.0.0`, is the
+//! job number.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::env;
@@ -122,7 +123,8 @@ async fn submit(client: &Client, args: &Args, script: &[u8]) -> Result<TaskRange
         env::set_current_dir(os_string(directory))
             .with_context(|| format!("--chdir {directory}"))?;
     }
-    // Workers recognise the working directory by this marker directory, which also holds the spool.
+    // Create a private marker directory. A worker that can see the marker knows that it shares this
+    // file system. The spool directories are kept inside the marker directory.
     let (_marker, place) = DirectoryMarker::create(MarkerLifetime::Queue)
         .context("no private directory can be made beside the working directory")?;
     let base = Path::new(&os_string(&place.marker)).join(format!("jobs-{}", project::name()?));

@@ -59,6 +59,7 @@ pub async fn sinfo(args: Args) -> Result<u8> {
         None => TableFormat::of_pattern(args.format.as_deref().unwrap_or(default_format), FIELDS)?,
     };
     let mut nodes = with_client(async |client| Ok(client.status().await?.links)).await?;
+    // Keep only the master's connections to workers and foremen.
     nodes.retain(|link| link.is_below);
     let groups = if args.by_node || args.json {
         nodes.into_iter().map(|node| vec![node]).collect()
@@ -115,6 +116,7 @@ impl Row {
 /// does not include them.
 #[rustfmt::skip]
 const FIELDS: &[Field<Row>] = &[
+    // Letter for `--format`, name for `--Format`, heading, and value.
     lettered('P', "Partition", "PARTITION", |row| format!("{}*", row.partition)),
     lettered('R', "PartitionName", "PARTITION", |row| row.partition.clone()),
     lettered('a', "Available", "AVAIL", |_| "up".to_owned()),

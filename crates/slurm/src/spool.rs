@@ -1,10 +1,9 @@
 //! The spool: files through which an emulated Slurm job and commands such as `squeue` and `scancel`
 //! communicate. It holds the job's script, state, steps and pending requests.
 //!
-//! Each `sbatch` call gets its own spool directory inside the *marker directory*. Muster creates
-//! the marker directory so that workers can recognise the user's working directory on a shared file
-//! system. Only the user can read it, and every worker that can run the job sees it. Scripts and
-//! environments therefore need not be sent to the master.
+//! Each `sbatch` call gets its own spool directory on the shared file system. Only the user can
+//! read it, and every worker that can run the job sees it. Scripts and environments therefore need
+//! not be sent to the master.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -48,7 +47,7 @@ pub struct JobStep {
     pub end: Option<(u64, i32)>,
 }
 
-/// A request that `scancel` or `scontrol` sends to a running job.
+/// A request that `scancel` or `scontrol` sends to a running job. Each `i32` is a signal number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ControlRequest {
     Requeue,

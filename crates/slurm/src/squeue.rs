@@ -181,6 +181,7 @@ const LONG_FORMAT: &str = "%.18i %.9P %.8j %.8u %.8T %.10M %.9l %.6D %R";
 
 #[rustfmt::skip]
 const FIELDS: &[Field<Row>] = &[
+    // Letter for `--format`, name for `--Format`, heading, and value.
     lettered('i', "JobArrayID", "JOBID", Row::id),
     lettered('A', "JobID", "JOBID", |row| row.entry.allocation.number.to_string()),
     lettered('F', "ArrayJobID", "ARRAY_JOB_ID", |row| row.entry.allocation.array_number().to_string()),
@@ -216,5 +217,6 @@ const FIELDS: &[Field<Row>] = &[
     lettered('k', "Comment", "COMMENT", |row| row.label("comment")),
     lettered('v', "Reservation", "RESERVATION", |row| row.label("reservation")),
     lettered('w', "WCKey", "WCKEY", |row| row.label("wckey")),
+    // A `wait` status: the exit code in the high byte, and the signal in the low byte.
     named("EXIT_CODE", 0, |row| (row.entry.exit().0 << 8 | row.entry.exit().1).to_string()),
 ];

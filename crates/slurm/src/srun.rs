@@ -95,7 +95,8 @@ pub async fn srun(argv: &[String]) -> Result<u8> {
         env::set_current_dir(os_string(directory))
             .with_context(|| format!("--chdir {directory}"))?;
     }
-    // Only an `sbatch` job has a spool. Otherwise, the Muster task's ID serves as the job number.
+    // An empty spool directory name means that this is not an `sbatch` job. The job number is then
+    // still the placeholder 0, so use the Muster task's ID.
     if job.spool.is_empty() {
         allocation.number = env::var("MUSTER_TASK_ID")?.parse()?;
     }
@@ -118,8 +119,9 @@ fn fits_enclosing_task(step: &SbatchJob) -> bool {
 async fn run_step(args: &Args, allocation: &Allocation, step: &SbatchJob) -> Result<u8> {
     let files = (!allocation.job.spool.is_empty()).then(|| allocation.files());
     let is_exclusive = !args.overlap && (args.exact || !step.label("exclusive").is_empty());
-    // Without a spool directory, keep the core locks in the temporary directory, which is private
-    // to each sandboxed Muster task.
+    // An exclusive step reserves cores by locking one file per core. The lock files are in the
+    // spool directory, or else in the temporary directory, which is private to each sandboxed
+    // Muster task.
     let dir = files
         .as_ref()
         .map_or_else(env::temp_dir, |files| files.directory().to_owned());

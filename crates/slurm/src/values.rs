@@ -52,7 +52,8 @@ pub fn parse_minutes(text: &str) -> Result<u64> {
     Ok(seconds.div_ceil(60))
 }
 
-/// Parses an array specification such as `1,3,10-20:2%4`.
+/// Parses an array specification such as `1,3,10-20:2%4`, where `:2` is the step of the range and
+/// `%4` lets at most four elements run at once.
 pub fn parse_array(text: &str) -> Result<ArraySpec> {
     let (list, running_max) = text.split_once('%').unwrap_or((text, "0"));
     let mut indexes = BTreeSet::new();

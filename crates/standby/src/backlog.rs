@@ -14,7 +14,7 @@ use muster_proto::{Digest, Lsn, Time};
 #[derive(Debug)]
 pub struct Backlog {
     entries: VecDeque<Entry>,
-    /// The number of confirmed entries that have been removed from the front.
+    /// The number of entries that `release` has removed from the front.
     released_count: u64,
     /// The LSN of the last record that was added.
     last_lsn: Lsn,
@@ -62,7 +62,10 @@ pub struct Cursor {
 
 impl Entry {
     /// Returns whether this entry is obsolete for a standby that has the records up to `durable`.
-    /// An older deletion must not be sent, because a later record may refer to the same file again.
+    ///
+    /// Suppose that a file is deleted after record 5. A standby at record 5 still needs the
+    /// deletion. A standby at record 6 must not get it, because record 6 may have added the file
+    /// again.
     fn is_covered_by(&self, durable: Lsn) -> bool {
         match self.change {
             Change::Record { .. } => self.lsn <= durable,

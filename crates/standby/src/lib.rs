@@ -20,6 +20,10 @@
 //!   └──────────────────────── recorded without it ───────────────────────── blocking
 //! ```
 //!
+//! Rule 2 is needed because a swap that timed out can still be applied later. For example, a
+//! delayed swap that expects version 7 could add the mirror again, but not once the record has
+//! version 8.
+//!
 //! Safety does not depend on timeouts, which only decide when a process attempts a change. The
 //! [`Backlog`] orders the records, files and deletions that go to the standby. The driver handles
 //! sockets, disks and clocks.

@@ -40,8 +40,8 @@ enum Stage {
         since: Time,
         round: u32,
     },
-    /// Acknowledgements wait for the standby. Acknowledgements up to `from` may have been sent
-    /// without waiting.
+    /// Acknowledgements wait for the standby. `from` was the journal's last record when this stage
+    /// began, so records up to `from` may already have been acknowledged without the standby.
     Synchronous {
         from: Lsn,
     },

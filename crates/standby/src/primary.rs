@@ -29,9 +29,10 @@ impl PrimaryConfig {
     /// Returns whether this process may act as the primary when the catalog's record is `found`.
     pub fn may_replace(&self, found: &PrimaryRecord) -> bool {
         let own = &self.own;
-        // The record may have our own epoch if it refers to our state directory. This happens when
-        // the previous process wrote its epoch to the catalog, but crashed before writing the epoch
-        // to the journal.
+        // Each start of a master has a higher epoch, so an older record normally has a lower epoch.
+        // The exception is a predecessor in our own state directory (`copy`) that wrote epoch 5 to
+        // the catalog, but crashed before writing it to the journal. This process then has epoch 5
+        // too.
         let is_same_epoch_and_copy = found.epoch == own.epoch && found.copy == own.copy;
         let is_earlier = found.epoch < own.epoch || is_same_epoch_and_copy;
         // Another process's record may be replaced only if it is older. If it names a standby, this
@@ -109,8 +110,8 @@ pub struct Primary {
     found: Option<RecordSummary>,
     /// Whether the catalog has ever named this process as the primary.
     is_recorded: bool,
-    /// `Some` while the catalog record may name a mirror, now or through a swap that is still in
-    /// flight. The value is the record version that the latest such swap expected.
+    /// The record version expected by our latest swap that names a mirror. It is reset to `None`
+    /// once the record names no mirror and that swap can no longer succeed.
     named_at: Option<u64>,
     next_call: NextCall,
     hand_over_until: Option<Time>,
@@ -227,8 +228,9 @@ impl Primary {
             mirror.is_listed_in_catalog = found.standby == Some(mirror.id);
         }
         self.is_recorded |= found.is_own;
-        // No standby can take over once our own record names no mirror, and its version is so high
-        // that all our earlier swaps fail.
+        // A delayed swap that names the mirror and expects version 7 fails once the record has
+        // version 8. If the record at that version is ours and names no mirror, no standby can take
+        // over.
         let is_alone = found.is_own && found.standby.is_none();
         if self
             .named_at

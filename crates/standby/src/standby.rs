@@ -16,7 +16,7 @@ use crate::catalog_calls::{CatalogAnswer, CatalogCall, NextCall, VersionedRecord
 pub struct LocalCopy {
     /// Identifies the copy's directory.
     pub id: CopyId,
-    /// The last epoch in the copy's journal.
+    /// The last epoch in the copy's journal. Each start of a master increases the epoch.
     pub epoch: Epoch,
     /// Identifies the replication session (the mirror), if the copy was received from a primary.
     pub mirror: Option<MirrorId>,
@@ -95,7 +95,8 @@ impl Standby {
         };
         let epoch = Epoch(copy.epoch.0.saturating_add(1));
         // If the record names this directory, this process is a restarted primary and may resume.
-        // Compare epochs too, in case the directory was rolled back to an older state.
+        // But if the record has a higher epoch than we would start with, the directory was rolled
+        // back to an older state and must not be used.
         let is_restarted_primary = record.copy == copy.id && record.epoch <= epoch;
         let is_in_sync = copy.mirror.is_some() && record.standby == copy.mirror;
         if record.process == self.process {

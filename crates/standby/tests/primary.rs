@@ -1,8 +1,9 @@
 //! Scripted tests of a primary master, for cases that the simulator's `standby` profile does not
 //! generate.
 //!
-//! The catalog has a record of the primary, which also lists the standby once the standby is in
-//! sync. A *swap* is a compare-and-swap of that record.
+//! The catalog has a record of the primary, which also lists the standby's *mirror* (its copy of
+//! the state) once that is in sync. A *swap* is a compare-and-swap of the record. An *epoch*
+//! numbers the starts of a master, and an `Lsn` numbers its journal records.
 
 use muster_proto::catalog::PrimaryRecord;
 use muster_proto::machine::Machine;
@@ -23,6 +24,8 @@ fn only_a_take_over_replaces_a_record_with_a_standby() {
         standby: standby.map(MirrorId),
         ..own_record()
     };
+    // Our process has epoch 5 and state directory (`copy`) 1. The arguments of `found` are another
+    // process's epoch, state directory and standby.
     for (found, may_start, may_take_over) in [
         (found(4, 2, None), true, true),
         (found(4, 2, Some(9)), false, true),
@@ -50,6 +53,8 @@ fn a_primary_waits_until_a_swap_that_named_its_standby_can_no_longer_succeed() {
     script.now = script.now + Span::secs(1);
     script.step(PrimaryInput::Tick);
 
+    // The record is still at version 1, so the unanswered swap could yet succeed. The primary
+    // rewrites the record, and acknowledges nothing beyond LSN 10 until it sees version 2.
     let outputs = script.answer_from_catalog(1, None);
 
     assert_eq!(
@@ -85,6 +90,7 @@ fn a_standby_resumes_unless_its_disk_was_rolled_back_or_the_backlog_dropped() {
     };
     let refused = PrimaryOutput::Refuse(LINK, CopyRefusal::HasStandby);
 
+    // The standby has confirmed LSN 10, so returning with 9 means that its disk was rolled back.
     assert_eq!(connect(&mut script, 9), refused);
     assert!(matches!(
         connect(&mut script, 10),
@@ -100,6 +106,7 @@ fn responsive_standby_without_progress_times_out() {
     script.answer_from_catalog(2, Some(mirror));
     script.step(PrimaryInput::Appended(Lsn(11)));
 
+    // The standby keeps reporting but never stores LSN 11. The timeout for that is 10 s.
     let states = [5, 9, 11].map(|seconds| {
         script.now = Time(0) + Span::secs(seconds);
         script.step(PrimaryInput::Progress(LINK, PROGRESS_AT_LSN_10));

@@ -69,6 +69,7 @@ fn suspended_standby_waits_to_reconnect_before_taking_over() {
     );
     standby.handle(woke_at, StandbyInput::WokeUp, &mut Vec::new());
 
+    // After waking up, a standby has 15 s to reconnect to the primary.
     let tried_take_over = [1, 15].map(|seconds| {
         let (found, mut outputs) = (
             CatalogAnswer::Found(Some(VersionedRecord {

@@ -8,9 +8,10 @@
 //! process can set back. The file is then hashed again. As a second check, copying or sending a
 //! file always verifies its digest.
 //!
-//! Writes through a memory map are an exception. Only the first write to a page updates the ctime,
-//! until the kernel writes that page back about half a minute later. The cache therefore skips
-//! recently changed files. It also skips in-memory file systems, which never write pages back.
+//! Writes through a memory map are an exception. After the first write to a page, further writes
+//! leave the ctime unchanged until the kernel writes that page back, about half a minute later. A
+//! digest cached during that time could go stale unnoticed, so the cache skips recently changed
+//! files. It also skips in-memory file systems, which never write pages back.
 
 use std::collections::HashMap;
 use std::fs::{self, File, Metadata, OpenOptions};

@@ -27,7 +27,7 @@ use crate::dirfd::DirFd;
 #[derive(Debug)]
 pub struct HostShare {
     dir: PathBuf,
-    /// The registration itself: a symbolic link in `dir` that points to the store.
+    /// A symbolic link in `dir` that points to the store.
     entry: PathBuf,
     owner: StoreOwner,
     /// The device number of the store's file system. It is a `PathBuf` because other processes read
@@ -52,7 +52,7 @@ pub enum StoreOwner {
 impl StoreOwner {
     const ALL: [Self; 3] = [Self::Master, Self::Foreman, Self::Worker];
 
-    /// The prefix of this role's entry names in the host's directory.
+    /// The prefix of the names of this role's registrations.
     fn entry_prefix(self) -> &'static str {
         match self {
             Self::Master => "originals-",
@@ -195,6 +195,7 @@ impl HostShare {
     ) -> Result<ShareResult, ContentError> {
         let dir = DirFd::open(&self.dir)?;
         let scope = SearchScope {
+            // A worker needs the claim to copy from a foreman or master, so that only one does so.
             only_workers: self.owner == StoreOwner::Worker,
             claim: None,
         };
@@ -414,6 +415,7 @@ mod tests {
         let copy_from_store = |name: &str, bytes: u64| {
             host.host_share[1].copy_from(name, &host.stores[1], HashTree { digest, bytes })
         };
+        // Store `c` does not exist, 7 is the wrong length, and store `b` lacks the file.
         assert!(!copy_from_store("c", 8) && !copy_from_store("a", 7) && !copy_from_store("b", 8));
         assert!(copy_from_store("a", 8));
         assert_eq!(fs::read(host.stores[1].path(digest)).unwrap(), b"contents");

@@ -29,9 +29,9 @@ pub enum Mutant {
     DropRecord,
     /// Some records of masters are written twice.
     WriteTwice,
-    /// A restarting process reads a torn record as if it were complete.
+    /// A restarting process reads a torn (partly written) record as if it were complete.
     KeepTorn,
-    /// Stale frames from an old epoch are accepted as if they had the current epoch.
+    /// Stale frames from an old epoch (an earlier run of the master) are accepted as current.
     IgnoreEpoch,
     /// Reports that a child resends after reconnecting are lost.
     LoseInventoryReports,
@@ -41,7 +41,7 @@ pub enum Mutant {
     LoseRedelivery,
     /// A late result is attributed to the latest attempt.
     ConfuseAttempts,
-    /// A parent ignores the attempts that a reconnecting child lists in its inventory.
+    /// A parent ignores a reconnecting child's inventory, the list of attempts that it still holds.
     IgnoreInventory,
     /// A parent skips the grace period for a disconnected child.
     SkipGrace,
@@ -61,7 +61,7 @@ pub enum Mutant {
     BlameForDisk,
     /// A new connection always displaces a connected process that has the same name.
     PushOffNamesake,
-    /// Workers receive different templates under the same template ID.
+    /// Workers receive different templates (the settings that tasks share) under the same ID.
     ReuseTemplateNumbers,
     /// A checkpoint holds only the files that `--checkpoint` names, and no other output.
     SaveOnlyState,
@@ -216,7 +216,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                     if let AttemptEnd::Ran(ran) = &mut report.end
                         && ran.result == Err(Failure::Exit(EXIT_NOT_FOUND))
                     {
-                        // Pretend that the task has used up its moves to other hosts.
+                        // A task whose program is missing normally moves to another host, up to
+                        // `MOVES_MAX` times. Pretend that it has reached that limit.
                         Arc::make_mut(ran).moves = MOVES_MAX;
                     }
                 }
@@ -249,6 +250,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             }
             (Mutant::CancelReturningRun, Role::Master, Frame::Inventory(inventory)) => {
                 for held in &mut inventory.held {
+                    // Pretend that the run has only just started: 1 microsecond ago.
                     held.run_time = held.run_time.min(Span(1));
                 }
             }
@@ -317,8 +319,10 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     }
 }
 
-/// Removes part of an assigned task's saved progress. The checkpoint's files are still staged, but
-/// where the program does not read them: under the name `unused`, or in the `stderr` field.
+/// Hides part of an assigned task's checkpoint, or an input that another task has produced.
+///
+/// The worker still downloads a hidden checkpoint file, but the program does not find it, because
+/// the file is renamed to `unused` or moved to the `stderr` field.
 fn mutate_body(mutant: Mutant, body: &mut TaskBody) {
     let Some(progress) = &mut body.progress else {
         return;

@@ -13,8 +13,8 @@ use crate::actor::{ActorId, Observer, RoleStateMachine};
 use crate::world::{LinkChannels, World};
 
 impl<B: RoleStateMachine, O: Observer> World<B, O> {
-    /// Returns a stack of sources to try for a file. An empty stack means that `parent` is the only
-    /// source.
+    /// Returns the sources to try for a file, last to first: `[parent, b, a]` means peer `a`, then
+    /// peer `b`, then the parent. An empty list means that `parent` is the only source.
     pub(super) fn choose_sources(
         &mut self,
         actor: ActorId,

@@ -1,5 +1,8 @@
 //! Injects faults and operator actions into the simulated world. Starts, kills, pauses and resumes
 //! processes, cuts and heals links, and backs up, restores or damages disks.
+//!
+//! Pauses and cuts make connections go silent, so they call `update_silence`, which starts or stops
+//! the idle timeouts of a host's connections.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -30,6 +33,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             self.observer
                 .observe(self.now, &Observation::RecordDurable { actor, record });
         }
+        // The incarnation counts how often the process has been started.
         host.incarnation += 1;
         let incarnation = host.incarnation;
         if keeps_torn {
@@ -169,6 +173,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     /// has are candidates. `pick` receives the number of candidates and returns an index.
     pub fn corrupt_content(&mut self, actor: ActorId, pick: impl FnOnce(u64) -> u64) {
         let details = &self.actors[actor.0].details;
+        // Whether any parent has the file.
         let above = |digest: &Digest| {
             let mut parents = details.spec.parents.iter();
             parents.any(|above| self.actors[above.0].details.contents.contains_key(digest))

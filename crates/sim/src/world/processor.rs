@@ -116,11 +116,12 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         if let (Some(processor), Some(costs)) =
             (&mut self.actors[actor.0].processor, &self.config.costs)
         {
+            // A `Span` holds microseconds.
             processor.add_work(self.now, cost(costs).0 as f64 / processor.speed);
         }
     }
 
-    /// Updates a process's keep-alive load after its number of links has changed by `change`.
+    /// Updates the CPU share of a process's keep-alives. `change` is negative if links were closed.
     pub(super) fn update_keep_alive_load(&mut self, actor: ActorId, change: f64) {
         if let (Some(processor), Some(costs)) =
             (&mut self.actors[actor.0].processor, &self.config.costs)
@@ -133,7 +134,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    /// Charges a process for a received frame. Half of a task's cost is charged when the task
+    /// Charges a process for a received frame: a cost per message, a cost per task in the frame,
+    /// and a wake-up cost if the CPU was idle. Half of a task's cost is charged when the task
     /// arrives, and half when its result does.
     #[expect(clippy::wildcard_enum_match_arm, reason = "few frames bring tasks")]
     pub(super) fn charge_frame(&mut self, actor: ActorId, frame: &Frame) {

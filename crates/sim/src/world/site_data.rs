@@ -1,5 +1,9 @@
 //! Simulates a site's shared storage. The foreman reads input files from it into its content store,
 //! and writes task outputs to it.
+//!
+//! `read_data` and `write_data` only schedule an event, and `data_read` and `data_written` do the
+//! work when the event is due. They do nothing if the foreman has restarted meanwhile, which they
+//! detect by its `incarnation` (its number of starts).
 
 use muster_foreman::{DataRequest, WriteRequest};
 use muster_proto::Digest;
@@ -65,7 +69,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    /// Stores the requested version of a file, unless the stored version takes precedence.
+    /// Writes the file in `request`, if there is one. Writes can finish out of order, so an
+    /// existing file is only overwritten if `replaces` allows it.
     fn write_file(&mut self, actor: ActorId, request: &WriteData) -> Result<(), WriteFailure> {
         let Some(write) = &request.write else {
             return Ok(());

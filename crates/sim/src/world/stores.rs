@@ -1,8 +1,7 @@
 //! Simulated content stores: their capacity, and which files survive a power cut.
 //!
-//! A size-limited disk is enlarged until it can hold the files of the largest task seen so far. The
-//! files of one task therefore always fit, with little space to spare. Muster promises to make
-//! progress even with such a small disk (guarantee X11).
+//! Muster promises to make progress on any disk that can hold the files of one task (guarantee
+//! X11). To test this, a size-limited disk grows just enough to fit the largest task seen so far.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -32,7 +31,8 @@ pub(super) struct StoreState {
     task_bytes_max: u64,
     /// The files read from the site's data directories. They use no space in the store.
     pub site_data: BTreeSet<Digest>,
-    /// The templates received so far, for computing the total file size of a task.
+    /// The templates (settings and input files that tasks share) received so far. Their files count
+    /// towards the size of each task.
     templates: BTreeMap<(MasterId, TemplateId), Arc<Template>>,
     /// The contents of the files that the state machine has saved.
     saved: BTreeMap<Digest, Vec<u8>>,
@@ -62,11 +62,14 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    /// Treats three in four crashes as power cuts, which lose the unsynced files.
+    /// Applies a crash to a store. Three in four crashes are power cuts, which lose the unsynced
+    /// files.
     pub(super) fn cut_power(&mut self, actor: ActorId) {
         if !self.config.has_power_cuts {
             return;
         }
+        // Files are synced before the journal record that references them is written. So if a
+        // record survives the crash, its files do too, except with the injected bug `SkipFileSync`.
         let syncs_files = !self.has_mutant(Mutant::SkipFileSync);
         let host = &mut self.actors[actor.0];
         for record in host

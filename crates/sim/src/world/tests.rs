@@ -3,6 +3,10 @@
 //! The tests search a log with lines such as `0 link down`, in which actor 0 is the master and
 //! actor 1 is the worker. The line `1 left` means that the worker sent a frame. A cut is a network
 //! partition in one direction. A gated frame waits until its journal record is durable.
+//!
+//! The worker sends two numbered frames per second. Faults begin at 10 s, and the idle timeout then
+//! closes a silent link between 19 s and 23 s. The first argument of `master_and_worker` is the
+//! random seed.
 
 use muster_proto::machine::{Deadline, FetchResult, Gate, Machine, Urgency};
 use muster_proto::peer::Role;
@@ -51,6 +55,7 @@ fn long_cut_times_out_each_end_separately_and_the_child_reconnects() {
         "the two ends time out at different times"
     );
     world.run_until(secs(70));
+    // Each end logs "up" once for the first link and once for the new link.
     let ups = world.observer.times("up");
     assert_eq!(ups.len(), 4, "both ends report the new link");
     assert!(
@@ -123,6 +128,7 @@ fn gated_frame_is_sent_only_once_its_record_is_durable() {
         durable[0], sent[0],
         "the frame is sent as soon as its record is durable"
     );
+    // Now crash the worker before the fsync has finished, with 20 different seeds.
     let mut lost = 0;
     for seed in 0..20 {
         let mut world = master_and_worker(seed, TestMachine::RECORDING);
@@ -285,6 +291,7 @@ impl Machine for TestMachine {
             Input::LinkUp { link, .. } => {
                 self.link = Some(link);
                 self.next_send_at = self.sends_numbers.then_some(now + Span::millis(500));
+                // Fetch files 1 and 2. The test gives the master only file 1.
                 for n in if self.fetches { 1..3 } else { 0..0 } {
                     let digest = chaos_task::digest_from_seed(n);
                     out.push(Output::Fetch {

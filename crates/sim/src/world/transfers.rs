@@ -1,8 +1,9 @@
 //! Simulates file transfers between content stores.
 //!
-//! A fetch is one process's download of a file. In this module, `actor` downloads, and `source` or
-//! `peer` sends. A worker may try other workers as sources before its parent. A large file is
-//! streamed: a process forwards the file while still receiving it.
+//! A fetch is one process's download of a file. In this module, `actor` downloads and `source`
+//! sends. A worker may try other workers as sources before its parent. A large file is streamed: a
+//! process forwards the file while still receiving it. A process's incarnation counts its starts,
+//! so a changed incarnation reveals a restart during a fetch.
 //!
 //! A channel is one direction of a network link. A transfer either shares its channels with other
 //! transfers, or runs at a fixed rate if the simulation has no channels.
@@ -174,7 +175,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         !self.actors[lower.0].details.spec.parent_links.is_empty()
     }
 
-    /// Returns the path of a transfer from `peer` to `actor`, if it shares bandwidth with other
+    /// Returns the path of a transfer from `source` to `actor`, if it shares bandwidth with other
     /// transfers.
     fn path_between(&mut self, actor: ActorId, peer: ActorId) -> Option<Path> {
         let is_down = self.parents(actor).contains(&peer);
@@ -193,6 +194,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let direction = |link: LinkChannels| if is_down { link.down } else { link.up };
         let mut channels: Vec<ChannelId> =
             self.links_between(lower, upper).map(direction).collect();
+        // Without any link channel, the transfer shares no bandwidth.
         channels.first()?;
         let host_channels = |host: ActorId| self.actors[host.0].processor.as_ref()?.channels;
         channels.extend(host_channels(peer).map(|host| host.transfers));
@@ -211,7 +213,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     }
 
     /// Returns the latency between a child and its parent, given in either order. Returns `None` if
-    /// the parent has no simulated CPU. Only simulations of scenarios give hosts a CPU.
+    /// this simulation does not model the parent's CPU.
     pub(super) fn latency_us(&self, one: ActorId, other: ActorId) -> Option<u64> {
         let (lower, upper) = if self.parents(one).contains(&other) {
             (one, other)
@@ -344,7 +346,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         !has_some && host.is_fetching(digest)
     }
 
-    /// Returns whether `peer` is directly or indirectly fetching the file from `actor`.
+    /// Returns whether `source` is directly or indirectly fetching the file from `actor`.
     fn has_wait_cycle(&self, mut peer: ActorId, actor: ActorId, digest: Digest) -> bool {
         for _ in 0..WAIT_CHAIN_MAX {
             let process = self.actors[peer.0].process.iter();
@@ -399,8 +401,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    /// Wakes the transfers that wait for a file from `peer`. Called when the peer's own fetch of
-    /// that file has progressed or failed.
+    /// Wakes the transfers that wait for a file from `source`. Called when the source's own fetch
+    /// of that file has progressed or failed.
     fn resume_blocked_fetches(&mut self, peer: ActorId, digest: Digest) {
         let process = self.actors[peer.0].process.as_mut();
         let blocked_events = process.and_then(|process| process.blocked_fetches.remove(&digest));
@@ -531,6 +533,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             return self.fetch_from_next_source(actor, fetch);
         }
         if result == FetchResult::Stored && !self.has_free_space(actor, bytes) {
+            // An injected bug retries the fetch instead of reporting the full disk.
             if self.hides_full_disk(actor, peer) {
                 return self.schedule_fetch(actor, fetch, STALL_RETRY.0);
             }
@@ -539,7 +542,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         self.finish_fetch(actor, fetch, result);
     }
 
-    /// Returns the result of a transfer from `peer`. It fails if `peer` has restarted since
+    /// Returns the result of a transfer from `source`. It fails if `source` has restarted since
     /// `incarnation`.
     fn fetch_result_from(
         &mut self,
@@ -679,5 +682,5 @@ fn window_bytes_per_s(round_trip_us: u64) -> Option<u64> {
 const LONG_ROUND_TRIP_US: u64 = DISTANT_RTT_MIN.0;
 /// The time that the two hosts add to a round trip.
 const HOST_DELAY_US: u64 = 400;
-/// Cubic's bytes in flight, multiplied by the square root of the packet loss rate.
+/// The constant in Cubic's rate formula: `rate = CUBIC_BYTES / (round_trip * sqrt(loss))`.
 const CUBIC_BYTES: f64 = 6_300.0;

@@ -4,8 +4,8 @@
 //! Once a journal record refers to a file, the file's sender may delete its own copy. Before a
 //! batch of records is written, all files that the batch refers to are therefore synced.
 //!
-//! A file without a record may be visible but not synced, so a power cut can damage it. After a
-//! restart, the store verifies such a file before reporting it as present.
+//! A file that no record refers to yet may be unsynced, so a power cut can damage it. After a
+//! restart such a file is *distrusted*: the store verifies it before reporting it as present.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -209,10 +209,12 @@ mod tests {
         let (_dir, store, digest) = store_with_a_file();
         let (files, before) = (BTreeSet::from([digest]), store.stamp(digest, FileUse::Data));
 
+        // Make the first disk operation fail once.
         let (first, _) = fault::with(Plan::Once(0), Errno::IO, || store.make_durable(&files));
         store.make_durable(&files).unwrap();
 
         assert!(first.is_err());
+        // Changed metadata shows that the file was rewritten.
         assert_ne!(store.stamp(digest, FileUse::Data), before);
         assert!(store.verify(digest).unwrap());
     }

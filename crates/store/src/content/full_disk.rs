@@ -21,8 +21,8 @@ use crate::measure_space;
 
 /// When the disk was last full, shared by all processes that use a store.
 ///
-/// The time is stored as the modification time of an empty file, which can be set even on a full
-/// disk. If the cause was an exceeded quota, the access time is set to the same value.
+/// The time is stored as the modification time of an empty marker file, which can be set even on a
+/// full disk. If the cause was an exceeded quota, the access time is set to the same value.
 #[derive(Debug)]
 pub(super) struct FullDiskTime {
     file: File,
@@ -72,10 +72,10 @@ impl FullDiskTime {
         let times = FileTimes::new()
             .set_modified(now)
             .set_accessed(if is_quota { now } else { UNIX_EPOCH });
-        // If this fails, only the probe at the end of each task can detect the full disk.
+        // If this fails, the full disk is only noticed if it is still full when a task ends.
         let _ = self.file.set_times(times);
-        // Notify the neighbours only of real OS errors. Without an error code, this store merely
-        // refused an input, and the disk is not full.
+        // An error without an OS error code comes from `admits_input`, which refuses inputs before
+        // the disk is really full. The neighbours need not know about that.
         if error.raw_os_error().is_some() {
             let mut options = OpenOptions::new();
             options

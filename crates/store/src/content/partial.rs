@@ -242,6 +242,7 @@ impl ContentStore {
     /// [`ContentError::Busy`] while another process is receiving the file. Also fails on an IO
     /// error.
     pub fn open_partial(&self, tree: HashTree) -> Result<Partial, ContentError> {
+        // First set aside the disk space that is kept for the journal.
         self.restore_reserve()?;
         let dir = open_or_create(&self.partial_dir())?;
         let [name, pairs_name] = partial_names(tree.digest);
@@ -333,6 +334,7 @@ impl ContentStore {
             self.durability_for_replacement(tree.digest),
         )?;
         if partial.is_untouched() {
+            // Mark the file as verified, so that it is not hashed again before use.
             self.seal(&partial.contents, tree.digest);
         }
         self.record_separate_file(tree.digest);

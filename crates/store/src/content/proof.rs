@@ -8,8 +8,8 @@
 //! result, corruption is detected within one group, an interrupted transfer can resume, and parts
 //! can be forwarded before the rest has arrived.
 //!
-//! An object's hash pairs are computed on first use and stored in `proofs/a/<digest>`, at 64 bytes
-//! per group.
+//! An object's hash pairs are computed on first use and stored in its *proof file*,
+//! `proofs/a/<digest>`, at 64 bytes per group.
 
 use std::fs::File;
 use std::io::{self, IoSliceMut};

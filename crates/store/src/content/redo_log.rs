@@ -102,6 +102,8 @@ mod tests {
                 ContentStore::open(dir.path()).unwrap(),
                 dir.path().join("redo-1"),
             );
+            // Cut the log at `length` and add a few zeros. Only its 0, 1 or 2 complete entries
+            // count.
             fs::write(&path, [&full_log[..length], &[0; 7]].concat()).unwrap();
 
             store.replay_redo_log().unwrap();

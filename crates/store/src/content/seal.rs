@@ -7,8 +7,10 @@
 //!
 //! Disk corruption does not change the time, so a daemon breaks all seals when it starts. Seals
 //! also become invalid on reboot, because unsynced data may have been lost. They are not used on
-//! file systems without nanosecond timestamps. A file that must keep the user's modification time
-//! gets an attribute seal instead; see `user_attributes`.
+//! file systems without nanosecond timestamps.
+//!
+//! A file that must keep the user's modification time has its seal in an extended attribute instead
+//! (an *attribute seal*); see `user_attributes`.
 
 use std::fs::File;
 use std::io;
@@ -42,6 +44,7 @@ impl ContentStore {
     /// # Errors
     /// Fails if the file's attributes cannot be changed.
     pub fn unseal(&self, stored: &StoredFile) -> io::Result<()> {
+        // Small files are packed into shared files, and have no seal.
         if self.locate(stored.digest).is_some() {
             return Ok(());
         }

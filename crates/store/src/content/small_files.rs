@@ -139,8 +139,9 @@ impl ContentStore {
         expected.insert(digest);
     }
 
-    /// Removes an object from the segments. Returns false if no segment had the object, or if a
-    /// separate file is known to remain.
+    /// Removes an object from the segments, and returns whether that removed its last known copy.
+    /// So the result is false if no segment had the object, or if it also exists as a separate
+    /// file.
     pub fn remove_small(&self, digest: Digest) -> bool {
         self.segments
             .as_ref()

@@ -123,7 +123,8 @@ impl ContentStore {
 fn is_store_file(source: &SourceFile, digest: Digest) -> Result<bool, ContentError> {
     let metadata = source.file.metadata()?;
     let owner = rustix::process::geteuid().as_raw();
-    // A stored file has the store's read-only mode, or a user's mode plus a seal attribute.
+    // A stored file normally has the store's read-only mode. If it was given the mode of the user's
+    // original instead, the store has marked it with an extended attribute.
     let has_store_attributes = metadata.mode() & 0o7777 == FileUse::Data.mode()
         || attribute_seal(&source.file, digest)? != AttributeSeal::None;
     Ok(metadata.uid() == owner && has_store_attributes)

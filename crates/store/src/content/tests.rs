@@ -137,6 +137,7 @@ fn only_regular_files_are_adopted() {
             "a rejected path is not removed"
         );
     }
+    // Skip `link`, because `import` accepts a symbolic link to a regular file.
     for path in &paths[1..] {
         assert!(matches!(
             fixture.store.import(path),
@@ -186,7 +187,8 @@ fn import_by_digest_tolerates_new_mtime_but_not_new_contents() {
     let fixture = TestStore::new();
     let file = fixture.file("input", b"before");
     let digest = digest_of(b"before");
-    // Simulates another process that marks the file as verified by changing its timestamp.
+    // `import_as` calls this progress callback during the copy. It simulates another process that
+    // marks the file as verified by changing its timestamp.
     let set_time = || {
         let file = File::options().write(true).open(&file).unwrap();
         file.set_modified(std::time::UNIX_EPOCH).unwrap();
@@ -380,6 +382,8 @@ fn modified_object_is_verified_again_before_linking() {
     };
     for usage in [FileUse::Data, FileUse::Program] {
         checkout(&format!("{usage:?}-first"), usage).unwrap();
+        // With an old timestamp, the second checkout hashes the file again, and the third relies on
+        // that result.
         backdate(usage);
         checkout(&format!("{usage:?}-second"), usage).unwrap();
         checkout(&format!("{usage:?}-third"), usage).unwrap();

@@ -1,8 +1,7 @@
 //! Receives a large file from a client sequentially. The received bytes are kept after an
 //! interruption, so that the upload can resume (guarantee X3).
 //!
-//! The file is verified only when it is complete, because clients send no proofs for individual
-//! parts.
+//! The file is verified only when it is complete, because clients send no hashes for its parts.
 
 use std::fs::{self, File};
 use std::io::Read;
@@ -27,8 +26,8 @@ pub struct Upload {
     claim: UploadClaim,
 }
 
-/// Exclusive access to an upload's file. An in-process guard is enough, because only the store's
-/// owner receives uploads.
+/// Exclusive access to an upload's file. An in-process guard is enough, because only one process
+/// per store receives uploads.
 #[derive(Debug)]
 struct UploadClaim {
     store: Arc<ContentStore>,
@@ -47,6 +46,7 @@ impl Upload {
             });
         }
         let claim = UploadClaim { store, expected };
+        // First set aside the disk space that is kept for the journal.
         claim.store.restore_reserve()?;
         let file = open_or_create(&claim.store.partial_dir())?
             .open_private(&file_name(expected.digest))?;

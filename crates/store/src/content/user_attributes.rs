@@ -1,4 +1,5 @@
-//! Objects that carry the permissions and modification time of the user's original file.
+//! Gives stored files (*objects*) the permissions and modification time of the user's original
+//! file.
 //!
 //! A task reads a large input directly from the store, through an overlay mount that redirects
 //! writes. The stored file must therefore have the original file's attributes.

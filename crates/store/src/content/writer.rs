@@ -53,6 +53,7 @@ impl<S: std::ops::Deref<Target = ContentStore>> Writer<S> {
     /// # Errors
     /// Fails if the file cannot be created.
     pub fn new(store: S, bytes_max: u64) -> Result<Self, ContentError> {
+        // First set aside the disk space that is kept for the journal.
         store.restore_reserve()?;
         let destination = if store.belongs_in_segment(bytes_max) {
             Destination::Segment(Vec::new())

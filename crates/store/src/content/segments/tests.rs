@@ -37,7 +37,8 @@ fn x10_segments_equal_a_map_under_faults_and_power_cuts() {
             let plan =
                 [Plan::Once, Plan::From][usize::from(random_below(2))](random_below(16).into());
             let errno = [Errno::IO, Errno::NOSPC][usize::from(random_below(2))];
-            // Store, sync, remove, compact or cut the power. `.0` is the operation's result.
+            // Store (0-2), sync (3-4), remove (5), compact (6-7) or cut the power (8).
+            // `fault::with` returns the operation's result and the number of disk calls.
             match random_below(9) {
                 0..3 if fault::with(plan, errno, || store.store_all(&files))
                     .0
@@ -94,7 +95,8 @@ fn x5_corrupt_byte_loses_only_its_own_entry() {
     let dir = tempfile::tempdir().unwrap();
     let files = [b"one", b"two", b"six"].map(|contents| (digest_of(contents), contents.to_vec()));
     open(dir.path()).store_all(&files).unwrap();
-    // Each entry has 43 bytes: a 40-byte header and three bytes of contents.
+    // Each entry has 43 bytes: a 40-byte header (the magic `MSe1`, the length and the digest) and
+    // three bytes of contents.
     let path = segment_path(dir.path(), 1);
     let segment = fs::read(&path).unwrap();
     assert_eq!(
@@ -144,6 +146,7 @@ fn x10_contents_are_written_again_after_a_failed_sync_or_a_purge() {
             .is_err()
     );
     store.make_durable(&digests).unwrap();
+    // The retry has moved the object from segment 1 to the new segment 2.
     assert_eq!(list_segments(dir.path()).unwrap(), [2]);
 
     fs::remove_file(segment_path(dir.path(), 2)).unwrap();
@@ -154,6 +157,7 @@ fn x10_contents_are_written_again_after_a_failed_sync_or_a_purge() {
 #[test]
 fn slot_finds_an_input_that_compactions_have_moved() {
     let dir = tempfile::tempdir().unwrap();
+    // The worker owns the store. A slot, which runs a task, only knows the input's old location.
     let (worker, slot) = (open(dir.path()), ContentStore::open(dir.path()).unwrap());
     worker.store_all(&[1, 2, 3].map(sample_file)).unwrap();
     let (digest, contents) = sample_file(2);
@@ -173,6 +177,7 @@ fn owner_finds_small_file_written_by_older_client() {
     let (master, command) = (open(dir.path()), ContentStore::open(dir.path()).unwrap());
     let digest = sample_file(1).0;
 
+    // The client does not own the store, so it writes a separate file instead of a segment entry.
     master.expect_separate(digest);
     command.store_all(&[sample_file(1)]).unwrap();
 

@@ -1,6 +1,7 @@
 //! Tests that replace the store's files and directories with symbolic links, pipes and devices. The
 //! links point into a directory outside the store, called the protected tree, which must stay
-//! unchanged. `crates/testkit/hostile-cases.md` lists the cases.
+//! unchanged. `precious`, `twin` and `program` are files in that tree.
+//! `crates/testkit/hostile-cases.md` lists the cases.
 //!
 //! In the case names, a draft is a temporary file, a partial is an incompletely received file, and
 //! a proof holds the hashes that verify an object's parts. "Another name" means a hard link. To
@@ -20,7 +21,7 @@ use rustix::fs::{CWD, FileType, Mode};
 use super::*;
 
 /// A case's name, and a function that plants a malicious entry, uses the store and checks the
-/// result. The function also gets the protected tree's path.
+/// result. Its arguments are the test store (`world`) and the protected tree's path.
 type Case = (&'static str, fn(&TestStore, &Path));
 
 #[test]
