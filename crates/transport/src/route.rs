@@ -1,8 +1,8 @@
 //! Connects to a federation's daemons through an SSH tunnel, addressing them by name.
 //!
-//! A site or person uses a tunnel if their key directory contains `route.json`. Their processes
-//! connect to the tunnel's loopback port, and request a [`Destination`] with one line of JSON.
-//! After the reply, the connection is forwarded to that daemon.
+//! A process uses a tunnel, also called a route, if its key directory contains `route.json`. The
+//! process connects to the tunnel's loopback port, and requests a [`Destination`] with one line of
+//! JSON. After the reply, the connection is forwarded to that daemon.
 //!
 //! Other code identifies peers by socket addresses. Each destination therefore gets a placeholder
 //! address from a reserved range. It is valid only in this process, and no packet is sent to it.
@@ -58,11 +58,12 @@ pub type RouteReply = Result<Vec<String>, String>;
 pub struct RouteSettings {
     /// The projects that a foreman serves even without a catalog.
     pub projects: Vec<String>,
-    /// How a person opens the tunnel. `None` for a site, whose tunnel is opened from the other end.
+    /// The login with which a user's computer opens the tunnel. `None` for a site, whose tunnel is
+    /// opened from the other end.
     pub login: Option<RouteLogin>,
 }
 
-/// The ssh login through which a person has joined.
+/// The ssh login through which a user has joined the federation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RouteLogin {
     /// The ssh destination.
@@ -170,7 +171,7 @@ pub fn port_file(keys: &Path) -> PathBuf {
     ))
 }
 
-/// Returns the placeholder address for a name returned by [`SshRoute::text`].
+/// Returns the placeholder address for a name returned by `SshRoute::name_for`.
 pub fn resolve(text: &str) -> Option<SocketAddr> {
     placeholders()
         .iter()
@@ -191,8 +192,8 @@ pub fn is_tunnelled(address: SocketAddr) -> bool {
 /// A function that opens a TCP connection by way of another host.
 pub type Relay = fn(SocketAddr) -> BoxFuture<'static, io::Result<TcpStream>>;
 
-/// Routes all of this process's connections through `relay`. The process that keeps a person's
-/// tunnel open uses a relay to look up the addresses of destinations.
+/// Routes all of this process's connections through `relay`. This is for the process that keeps a
+/// user's tunnel open, which looks up the real addresses of destinations through the relay.
 pub fn set_relay(relay: Relay) {
     RELAY.get_or_init(|| relay);
 }

@@ -22,13 +22,14 @@ pub(crate) struct ActivityReports {
     pub debounce: Debounce,
     /// The link that the last report went to, and the tasks that it listed.
     last_sent: Option<(LinkId, Vec<ReportedTask>)>,
-    /// The last reported size of the input copies that slots keep for later tasks.
+    /// A slot keeps copies of input files so that its later tasks can reuse them. This is the total
+    /// size of these copies in the last report.
     copies_bytes: u64,
     /// The disks that were not responding at `stalls_noted_at`.
     stalled_disks: Vec<StalledDisk>,
     stalls_noted_at: Time,
-    /// The accounting data of finished attempts, which is reported until the parent acknowledges
-    /// their results.
+    /// The accounting data of each finished attempt. Reports include an attempt's entry until the
+    /// parent acknowledges its result.
     pub result_costs: BTreeMap<AttemptId, RunCost>,
 }
 
@@ -92,6 +93,7 @@ impl Worker {
             .slots
             .running()
             .map(|(key, started_at, used)| (key, Some(started_at), used));
+        // A `Parked` attempt is waiting to fetch its inputs, and is reported as staging too.
         let staging = self.attempts.iter().filter(|(_, attempt)| {
             matches!(
                 attempt.stage,

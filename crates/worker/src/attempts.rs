@@ -1,5 +1,7 @@
 //! The life of an attempt at a worker: staging (fetching its inputs), waiting for resources, and
-//! running. A *run* is one execution of the attempt by the task runner.
+//! running. A *run* is one execution of the attempt by the task runner. A run that is queued in a
+//! busy slot can be *recalled*, that is, taken back before it starts. A task consists of a
+//! *template*, the settings that it shares with other tasks, and its own *body*.
 //!
 //! An attempt goes through these methods. The crate documentation has a diagram of its stages.
 //!
@@ -363,8 +365,9 @@ impl Worker {
         let abandoned = self.abandoned_in_place.remove(&run);
         let Some(key) = self.slots.remove(now, run) else {
             if let Some(AttemptEnd::Ran(run_result)) = end {
-                // Report even a dropped attempt if it shared its directory with another attempt,
-                // because the task's files may be corrupt.
+                // The attempt was dropped, but it ran in place (in a directory of the user instead
+                // of a sandbox). If another attempt used that directory at the same time, the
+                // task's files may be corrupt, so the parent must still be told.
                 if let Some(attempt) = abandoned
                     && run_result.has_overlapped()
                 {
@@ -383,7 +386,8 @@ impl Worker {
         };
         let id = attempt.id(key);
         let stop = attempt.stop;
-        // If the options of a recalled run have changed, give the attempt back to the parent.
+        // `end` is `None` here if the run was recalled. If the task's options have also changed,
+        // give the attempt back to the parent.
         let end = end.or(attempt
             .is_revised
             .then_some(AttemptEnd::Lost(Loss::Returned)));
@@ -481,9 +485,9 @@ impl Worker {
         self.end_attempt(key);
     }
 
-    /// Sets `kind_works_here` in a failed result, to tell the parent that the host can run tasks
-    /// with this template. The evidence is another task with the same template that has been
-    /// running on the worker for at least `AT_ONCE_MAX`.
+    /// Tells the parent that a failure is probably not the host's fault, by setting
+    /// `kind_works_here` in the result. The evidence is that another task with the same template
+    /// has been running here for `AT_ONCE_MAX` or longer, and so did not fail at start-up.
     fn note_similar_task_runs(&self, now: Time, key: TaskKey, run_result: &mut Arc<RunResult>) {
         let Some(failed) = self
             .attempts

@@ -73,6 +73,7 @@ impl Worker {
         now: Time,
         attempt: &ActiveAttempt,
     ) -> Option<Box<CheckpointRun>> {
+        // The template holds the settings that the task was submitted with.
         let template = &attempt.template;
         if !template.checkpoint {
             return None;

@@ -350,6 +350,8 @@ mod tests {
     #[test]
     fn shares_fill_one_gpu_and_leave_the_others_whole() {
         let mut devices = Devices::new(3);
+        // The arguments are the run's id, its number of GPUs, and its share of each GPU in
+        // thousandths (0 for whole GPUs).
         assert_eq!(start(&mut devices, 1, 1, 500), Some(vec![0]));
         assert_eq!(start(&mut devices, 2, 1, 250), Some(vec![0]));
         assert_eq!(start(&mut devices, 3, 2, 0), Some(vec![1, 2]));

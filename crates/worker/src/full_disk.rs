@@ -3,7 +3,11 @@
 //!
 //! The worker retries locally with more free space: first after evicting unused cache files, then
 //! with fewer concurrent tasks, and finally alone. Only then does it return the attempt to the
-//! parent. An attempt that waits for space without holding its inputs is *parked*.
+//! parent. An attempt that waits for space without holding its inputs is *parked*, and is listed in
+//! `admission`.
+//!
+//! An input can take up space twice: the original is in the cache, and a slot keeps its own *input
+//! copy* for later tasks.
 
 use muster_proto::machine::Output;
 use muster_proto::outcome::{AttemptEnd, Loss};
@@ -39,7 +43,8 @@ impl Worker {
     pub(crate) fn set_copies(&mut self, slot: u32, bytes: u64, out: &mut Vec<Effect>) {
         let has_grown = self.copies.insert(slot, bytes).unwrap_or(0) < bytes;
         let total_bytes = self.copies_bytes();
-        // `bytes` is added once more to allow for the originals of this slot's copies.
+        // The cache limit must cover the copies in all slots (`total_bytes`) plus the originals
+        // from which this slot's copies were made (`bytes`).
         if total_bytes.saturating_add(bytes) <= self.cache.configured_bytes() {
             self.cache.set_other_bytes(total_bytes);
         } else if has_grown {

@@ -99,8 +99,10 @@ pub struct Worker {
     config: WorkerConfig,
     parent: Option<ParentLink>,
     has_lost_parent: bool,
+    /// The settings that groups of tasks share, such as their command and resources.
     templates: BTreeMap<(MasterId, TemplateId), Arc<Template>>,
-    /// The highest epoch seen from each master, and when it was first seen.
+    /// The highest epoch seen from each master, and when it was first seen. A master's epoch
+    /// increases when it restarts or a standby takes over.
     epochs: SmallMap<MasterId, (Epoch, Time)>,
     attempts: BTreeMap<TaskKey, Box<ActiveAttempt>>,
     /// Staged attempts that wait for resources, in the order in which they start.
@@ -125,7 +127,8 @@ pub struct Worker {
     full_disk_retries: u32,
     /// The task whose run last found the disk full. While this is set, no runs are queued in slots.
     short_of_space: Option<TaskKey>,
-    /// The total size in bytes of the input copies that each slot keeps, by slot number.
+    /// The bytes of input files that each slot has copied from the cache and keeps for later tasks,
+    /// by slot number.
     copies: BTreeMap<u32, u64>,
     /// The limit on concurrent runs. It is `usize::MAX` unless the disk was full.
     concurrent_max: usize,
@@ -218,11 +221,13 @@ impl Worker {
     /// Sets the key protection that the worker reports to its parent and to users.
     #[must_use]
     pub fn with_protection(mut self, protection: Option<Protection>) -> Self {
+        // The entry is (protection, number of workers).
         self.protection = Vec::from_iter(protection.map(|protection| (protection, 1)));
         self
     }
 
-    /// Sets the hash of the worker's user and search paths, which is sent in its offer.
+    /// Sets a hash of the worker's Unix user and search paths. The worker sends it to its parent
+    /// along with its resources.
     #[must_use]
     pub fn with_search_paths(mut self, hash: u64) -> Self {
         self.search_paths_hash = hash;

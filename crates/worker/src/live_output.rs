@@ -1,4 +1,6 @@
-//! Answers the parent's requests for the output that a running task has written so far.
+//! Answers the parent's requests for the output that a running task has written so far. The task
+//! runner, which manages the worker's processes, does the reading. A *run* is an attempt that has
+//! been handed to the task runner.
 
 use muster_proto::machine::Output;
 use muster_proto::wire::{OutputChunk, OutputUnavailable, ReadOutput, ReadOutputReply};
@@ -20,9 +22,9 @@ impl Worker {
         let task = read.task;
         let key = read.master.map(|master| TaskKey { master, task });
         let attempt = key.and_then(|key| Some((key, self.attempts.get(&key)?)));
-        // Output is read from the slot in which the task runs. Short tasks can be queued in that
-        // slot, and the next one starts without telling the worker. Read only if nothing can be
-        // queued there, because the output could otherwise belong to another task.
+        // The task runner reads the output of whichever task occupies the slot. If task B is queued
+        // behind task A, B starts as soon as A ends, and a read meant for A could return B's
+        // output. So read only if no other task is or can be queued in the slot (`is_exclusive`).
         let run = attempt.and_then(|(key, attempt)| match attempt.stage {
             AttemptStage::Running { run } if self.slots.is_exclusive(now, run) => {
                 let attempt_no = attempt.attempt_no;
@@ -44,6 +46,7 @@ impl Worker {
                     request: read.ask,
                 })))
             }
+            // `read.ask` is the id of the parent's request.
             None => reply(link, read.ask, Err(OutputUnavailable::Waiting)),
         });
     }

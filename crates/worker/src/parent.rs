@@ -15,7 +15,8 @@ use crate::attempts::{AttemptStage, StopCause};
 use crate::{Effect, ParentLink, RunnerCommand, Worker};
 
 impl Worker {
-    /// Sets the parent's link, and sends the parent the worker's offer, results and attempts.
+    /// Sets the parent's link, and sends the parent the worker's offer (its resources), results and
+    /// attempts.
     pub(crate) fn connect_parent(
         &mut self,
         now: Time,
@@ -56,7 +57,8 @@ impl Worker {
         self.cache.resume_fetches(link, |_| true, out);
     }
 
-    /// Accepts the templates and attempts in an `Assign` frame.
+    /// Accepts the attempts in an `Assign` frame, and stores their templates (the settings that
+    /// several tasks share).
     pub(crate) fn accept_assignment(
         &mut self,
         now: Time,
@@ -95,8 +97,9 @@ impl Worker {
         self.evict_replaced_projects(master, out);
     }
 
-    /// Records a master's epoch, the number that fences off earlier instances of that master.
-    /// Returns `false` if a higher epoch is already known.
+    /// Records a master's epoch, a number that increases when the master restarts or a standby
+    /// takes over. Returns `false` if a higher epoch is already known, which means that the sender
+    /// is outdated.
     fn note_epoch(&mut self, now: Time, master: MasterId, epoch: Epoch) -> bool {
         // `latest` is `(highest epoch, when it was first seen)`.
         let latest = self.epochs.or_insert_with(master, || (epoch, now));
@@ -106,8 +109,9 @@ impl Worker {
         latest.0 == epoch
     }
 
-    /// Handles a master that was started from a copied state directory, such as a backup. If the
-    /// master's epoch is too low, the worker asks for a higher epoch or closes the link.
+    /// Handles a master that was started from a copied state directory, such as a backup. The
+    /// original master may have reached a higher epoch since the copy was made. In that case, the
+    /// worker asks the copy to raise its epoch, or closes the link.
     pub(crate) fn note_copy(
         &mut self,
         now: Time,
@@ -180,7 +184,8 @@ impl Worker {
         }
     }
 
-    /// Hands back the recalled attempts that still wait for resources or inputs.
+    /// Hands back the attempts that the parent asks for, if they still wait for resources or
+    /// inputs.
     pub(crate) fn return_waiting(&mut self, recall: &Recall, out: &mut Vec<Effect>) {
         for (task, attempt_no) in &recall.attempts {
             let id = AttemptId::new(recall.master, *task, *attempt_no);

@@ -50,10 +50,10 @@ struct Run {
 enum RunState {
     /// Occupies a slot. The runs in `queue` start there afterwards, in order.
     Running { since: Time, queue: VecDeque<RunId> },
-    /// Waits for the slot of the run `behind`.
+    /// Waits in a slot's queue. `behind` is the run that currently occupies that slot.
     Queued { behind: RunId, since: Time },
-    /// The attempt was recalled from a queue. The runner returns it, or starts it if the recall was
-    /// too late.
+    /// The task runner was asked to give this queued run back. The run still starts if that request
+    /// arrives too late.
     Recalled { behind: RunId },
 }
 

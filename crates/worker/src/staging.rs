@@ -98,8 +98,8 @@ impl Worker {
             }
             self.park(key);
         }
-        // Limit admission to the bytes that are still needed, because no more than that is known to
-        // fit.
+        // From now on, stage a parked attempt only if the total input size stays within what the
+        // unparked attempts need now, because no more than that is known to fit.
         self.admission.limit(self.cache.bytes_needed());
         self.delete_idle_files(out) || !parked.is_empty()
     }
@@ -111,6 +111,7 @@ impl Worker {
         }
     }
 
+    /// Returns the attempts whose stage matches `predicate`, as their positions in the start order.
     fn positions(&self, predicate: impl Fn(&AttemptStage) -> bool) -> Vec<StartPosition> {
         let attempts = self.attempts.iter();
         attempts

@@ -31,7 +31,7 @@ impl Pairs {
         }
     }
 
-    /// Removes redundant cells from a symmetric comparison. If both `(a, b)` and `(b, a)` are in
+    /// Takes the redundant cells of a symmetric comparison. If both `(a, b)` and `(b, a)` are in
     /// the table, only one of the two stays open.
     ///
     /// `in_second[i]` is the position at which file `i` of the first set first appears in the
@@ -42,7 +42,9 @@ impl Pairs {
         let first_occurrences = Vec::from_iter(in_second.iter().map(|index| in_first[(*index)?]));
         for (row, row_file_column) in in_first.iter().enumerate() {
             for (column, first_occurrence) in first_occurrences.iter().enumerate() {
-                // If both files are in both sets, keep only the order with the earlier file first.
+                // This cell compares file A (the column) with file B (the row). If both files are
+                // in both sets, another cell compares B with A. Take this cell if A comes after B
+                // in the first set.
                 if row_file_column.is_some() && first_occurrence > row_file_column {
                     self.take(column, row);
                 }
@@ -55,7 +57,7 @@ impl Pairs {
         self.open
     }
 
-    /// Removes a cell whose value is already known.
+    /// Takes a cell, so that it is not assigned to any later block.
     pub fn take(&mut self, column: usize, row: usize) {
         let is_open = &mut self.is_open[row * self.width + column];
         self.open -= usize::from(*is_open);
@@ -102,6 +104,9 @@ mod tests {
 
     #[test]
     fn each_open_cell_is_in_exactly_one_block() {
+        // The table has 7 columns and 5 rows, and 2 cells are taken in advance. In the symmetric
+        // case, the first 5 files are in both sets, which leaves a triangle of 15 cells and 2 full
+        // columns.
         for (symmetric, expected) in [(false, 7 * 5 - 2), (true, 15 + 2 * 5 - 2)] {
             let mut pairs = Pairs::new(7, 5);
             if symmetric {

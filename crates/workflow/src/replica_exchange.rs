@@ -43,7 +43,9 @@ pub struct Exchange {
     round: u32,
     /// The replica on each rung.
     replicas: Vec<usize>,
+    /// The energy statistics of each rung.
     energies: Vec<Statistics>,
+    /// Entry `i` counts the swaps between rungs `i` and `i + 1`.
     pairs: Vec<SwapStats>,
     /// For each replica, its rung at the start and after each round.
     paths: Vec<Vec<usize>>,

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 #[derive(Clone, Debug)]
 pub struct Wavefront {
     width: usize,
-    /// For each row, the pair `(known, claimed)`. The row's first `known` cells have values. The
-    /// cells from there up to `claimed` are being computed.
+    /// For each row, the pair `(known, claimed)`. For example, `(3, 5)` means that columns 0 to 2
+    /// have values, and columns 3 and 4 are being computed. In an idle row, both numbers are equal.
     rows: Vec<(usize, usize)>,
     /// Rows in which a cell may be ready.
     ready: BTreeSet<usize>,
@@ -50,7 +50,8 @@ impl Wavefront {
     pub fn next_block(&mut self, side: usize) -> Option<WavefrontBlock> {
         while let Some(y) = self.ready.pop_first() {
             let (x, claimed) = self.rows[y];
-            // The block cannot extend past the known cells of the row below.
+            // The block starts at `x`, the row's first unknown column. It cannot extend past the
+            // known cells (`.0`) of the row below.
             let end = self.rows[y - 1].0.min(self.width + 1).min(x + side);
             // Skip the row if its border is unknown, if another block is running in it, or if its
             // next cell's lower neighbour is unknown.
@@ -126,6 +127,7 @@ mod tests {
 
     #[test]
     fn cells_without_a_border_are_not_ready() {
+        // Row 3 and column 3 lack their border cells, so only 2 by 2 cells can be computed.
         let mut table = Wavefront::new(3, 3, |x, y| (x == 0 || y == 0) && x.max(y) < 3);
         let mut computed = 0;
         while let Some(block) = table.next_block(5) {

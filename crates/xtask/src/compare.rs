@@ -42,10 +42,13 @@ struct Workload {
 /// A system that runs tasks.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum System {
+    /// A plain spawn loop without a scheduler.
     Bare,
     MusterSubmit,
     MusterRun,
+    /// Muster's built-in benchmark, `muster bench dispatch`.
     Muster,
+    /// The same benchmark with tasks that start no process.
     MusterNull,
     WorkQueue,
     WorkQueueForeman,

@@ -64,6 +64,7 @@ fn main() -> ExitCode {
         ["compat", revision] => compat::run(revision),
         ["guest"] => guest::run("guest"),
         ["soak", "nfs"] => guest::run("nfs"),
+        // `run_test` takes a step name, a test name filter and the message to print on success.
         ["soak", "year"] => soak::run_test("year", "year::p7_", "400 days have passed"),
         ["soak", "parallel"] => {
             soak::run_test("parallel", "like_parallel::", "no difference is silent")

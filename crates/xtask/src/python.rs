@@ -1,4 +1,7 @@
 //! Runs the Python tests, and the other developer commands that are written in Python.
+//!
+//! A `StepRunner` runs and times named steps. A `Runner` starts test programs, without root
+//! privileges where possible.
 
 mod environment;
 mod requirements;

@@ -137,6 +137,8 @@ mod tests {
 
     #[test]
     fn case_counts_as_skipped_unless_rerun_as_required_user() {
+        // Both cases of test `a` also ran as the right user. Test `b` never ran as root. Test `c`
+        // began, but then skipped for another reason.
         let log = "needs-root\ta\tone\tno root\nran\ta\tone\t\n\
                    ran\ta\ttwo\t\nneeds-user\ta\ttwo\tno user\n\
                    needs-root\tb\tone\tno root\n\

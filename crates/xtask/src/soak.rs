@@ -117,6 +117,7 @@ fn run_steps(
 fn run_chaos(steps: &mut StepRunner, profile: &str, seeds: u64) -> Result<(), EarlyEnd> {
     let mut command = cargo::command(&["run", "--profile", suite::OPTIMISED_PROFILE]);
     command.args(["--package", suite::SIMULATOR, "--example", "chaos", "--"]);
+    // The seeds start at 0.
     command.args(["0", &seeds.to_string(), profile]);
     if profile == "default" && seeds >= ALL_PAIRS_SEEDS_MIN {
         command.arg("--all-pairs");
@@ -124,9 +125,9 @@ fn run_chaos(steps: &mut StepRunner, profile: &str, seeds: u64) -> Result<(), Ea
     steps.run(&format!("chaos: {profile}"), &mut command)
 }
 
-/// The fault profiles as `(name, divisor)`. A profile runs `--seeds` divided by its divisor. The
-/// divisor is 10 if `default` already includes the profile's faults, and 100 if one seed takes a
-/// hundred times as long.
+/// The simulator's fault profiles as `(name, divisor)`. With `--seeds 20000`, a profile with the
+/// divisor 10 runs 2,000 seeds. The divisor is 10 if `default` already includes the profile's
+/// faults, and 100 if one seed takes a hundred times as long.
 const PROFILES: [(&str, u64); 11] = [
     ("default", 1),
     ("pairs", 10),

@@ -1,7 +1,8 @@
 //! Tracks where a process can renew its certificate, and the results of its renewal attempts.
 //!
-//! A process on the authority's host reads the authority's key directly. A process on a joined
-//! host, which entered the federation by invitation, sends requests through its parents.
+//! The authority is the key that signs all certificates. A process on the authority's host reads
+//! that key directly. Other hosts join by invitation, and a process on such a joined host sends its
+//! certificate requests through its parents.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -35,9 +36,10 @@ pub(super) struct Sources {
     failure: Option<String>,
     /// The earliest expiry among the host's certificates.
     host_expires_ms: Option<u64>,
-    /// The shared credentials given to workers while the authority is unreachable.
+    /// Fallback credentials that workers share while the authority is unreachable and cannot issue
+    /// a certificate for each worker.
     shared: Option<Credentials>,
-    /// Members' recently refused requests, with their times in milliseconds since 1970.
+    /// Recently refused certificate requests, as (requester, reason, milliseconds since 1970).
     refusals: VecDeque<(Peer, CertificateRefusal, u64)>,
 }
 
@@ -51,10 +53,12 @@ pub struct RenewalReport {
 }
 
 impl Sources {
-    /// Returns the host key that this process's certificate must name as its requester.
+    /// Returns the host key that this process's certificate must contain. A certificate records the
+    /// key of the joined host that requested it.
     ///
-    /// The result is `Some(None)` on the authority's host, where certificates name no requester. It
-    /// is `None` if the process has neither the authority's key nor a joined host's key.
+    /// The result is `Some(Some(key))` on a joined host, and `Some(None)` on the authority's host,
+    /// whose certificates contain no host key. It is `None` if the process knows neither kind of
+    /// host.
     pub fn host_key(&self) -> Option<Option<Digest>> {
         let joined = self.host.as_ref().map(|(_, key)| Some(*key));
         joined.or(self.authority.as_ref().map(|_| None))

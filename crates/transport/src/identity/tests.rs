@@ -163,6 +163,7 @@ fn damaged_key_is_refused_and_missing_certificate_is_recreated() {
         );
     }
 
+    // The key is missing, but its certificate remains.
     fs::remove_file(&key).unwrap();
     let error = Authority::open_or_create(fixture.dir()).unwrap_err();
     assert!(
@@ -174,6 +175,7 @@ fn damaged_key_is_refused_and_missing_certificate_is_recreated() {
         "no new authority takes the place of a lost one"
     );
 
+    // The key belongs to another authority.
     fs::write(&key, &other_text).unwrap();
     fs::set_permissions(&key, Permissions::from_mode(0o600)).unwrap();
     let error = Authority::open_or_create(fixture.dir()).unwrap_err();
@@ -182,6 +184,7 @@ fn damaged_key_is_refused_and_missing_certificate_is_recreated() {
         "{error}"
     );
 
+    // The key is intact, so the missing certificate can be recreated.
     fs::write(&key, &key_text).unwrap();
     fs::remove_file(&certificate_path).unwrap();
     assert_eq!(

@@ -30,6 +30,7 @@ pub(super) const FILE: &str = "trust";
 /// This process's current trust list.
 pub struct TrustedKeys {
     known: RwLock<Arc<TrustSnapshot>>,
+    /// Publishes the number of each newly adopted list.
     changes: watch::Sender<u64>,
     /// Directories in which a copy of the list is kept up to date.
     dirs: Mutex<Vec<PathBuf>>,
@@ -40,6 +41,7 @@ pub(crate) struct TrustSnapshot {
     number: u64,
     /// The list as it was signed, if there is one.
     signed: Option<Trust>,
+    /// The trusted authorities, newest first.
     authorities: Vec<CertificateDer<'static>>,
     /// The reason for each revoked key.
     revoked: BTreeMap<Digest, String>,

@@ -1,10 +1,12 @@
 //! One-time tokens for workers that share no file system with their foreman, such as cloud
 //! instances. A worker exchanges the token for its credentials.
 //!
-//! The credentials are stored in `POOL/tokens/KEY`, where `KEY` is the digest of the key derived
-//! from the token's secret. The first request appends the sender's key to the file name, so that
-//! only the same sender can repeat the request. The token contains a digest of the credentials, so
-//! the worker accepts no others.
+//! The foreman stores the credentials in `POOL/tokens/ID`. `ID` is the digest of a key that is
+//! derived from the token's secret. The first request renames the file to `ID.SENDER`, where
+//! `SENDER` is the digest of the sender's TLS key. That sender can repeat the request, but no other
+//! sender can use the token.
+//!
+//! The token also contains a digest of the credentials, so the worker can verify what it receives.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -51,7 +53,8 @@ pub fn issue_worker_token(pool: &Path, credentials: &Credentials) -> Result<Toke
     Ok(token)
 }
 
-/// Answers a request signed with the token of a pool below `pools`.
+/// Exchanges a token for the stored credentials. `pools` contains one directory per worker pool.
+/// Returns `None` unless the request is signed with a token of one of these pools.
 ///
 /// `presented` is the certificate from the TLS handshake. It must match the certificate inside the
 /// request, so that a process that only forwards the request cannot obtain the private key.
@@ -83,6 +86,7 @@ pub(crate) fn redeem(
         Ok(_) if is_expired(&redeemed_path) => {
             CertificateReply::Refused(CertificateRefusal::ExpiredInvitation)
         }
+        // `Reserve` is the reply that carries complete credentials, including the private key.
         Ok(pem) => CertificateReply::Reserve(pem, None),
         Err(_) => CertificateReply::Refused(CertificateRefusal::UnknownInvitation),
     })

@@ -56,6 +56,7 @@ pub(super) struct StoredCredentials {
 }
 
 impl StoredCredentials {
+    /// Returns whether the credentials need renewal, replacement or nothing.
     pub fn need(&self) -> Need {
         self.credentials
             .as_ref()
@@ -214,8 +215,8 @@ impl JoinedHost {
         }
     }
 
-    /// Requests credentials for a process. A worker gets the shared credentials if the authority is
-    /// unreachable.
+    /// Requests credentials for a process on this host. If the authority is unreachable, a worker
+    /// instead gets the stored fallback credentials that all workers of its site share.
     pub(super) async fn derive(
         &self,
         identity: &Peer,
@@ -258,7 +259,8 @@ impl JoinedHost {
     }
 
     /// Renews the host's own certificate if that is due. If the certificate is too old to
-    /// authenticate the request, `process` signs the request instead.
+    /// authenticate the request, the request is signed with `process`, the credentials of a process
+    /// on this host.
     pub(super) async fn renew_own(
         &self,
         process: Option<&Credentials>,
@@ -334,7 +336,8 @@ impl JoinedHost {
             .then(|| Credentials::load(&dir).ok().flatten())
             .flatten();
         let credentials = known.filter(|loaded| {
-            // The last key is the host key that requested the certificate. It must be current.
+            // The last of `loaded.keys()` is the key of the host that requested the certificate. If
+            // that is not the host's present key, the host has joined again since.
             *loaded.peer() == identity && loaded.keys().last() == self.credentials.keys().first()
         });
         credentials
@@ -434,8 +437,8 @@ impl KnownReplicas {
         let mut announced = announced.to_vec();
         let extend = move || {
             let known = KnownReplicas::read(&dir);
-            // If the list already contains an announced replica, catalog clients keep the list up
-            // to date.
+            // If the saved list already contains an announced replica, nothing needs to be added:
+            // catalog clients can reach that replica, and learn the other replicas from it.
             if !dir.join(ADDRESSES_FILE).exists()
                 || announced
                     .iter()
@@ -546,6 +549,7 @@ pub fn join_host<E: From<IdentityError>>(
 
 /// Adds a token's addresses to the front of the account's address list.
 fn remember_token(host: &JoinedHost, token: &Token) -> Result<(), IdentityError> {
+    // `token.replicas` says how many of the token's first addresses are catalog replicas.
     let replicas = match token.replicas {
         // The token marks no address as a catalog replica, so probe the addresses.
         0 if host.route().is_none() => replicas_of(&host.peers_at(token.addresses.clone())),

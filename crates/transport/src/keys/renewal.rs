@@ -1,5 +1,6 @@
 //! Renews or replaces the certificates of a process and its host, so that certificates in use never
-//! expire (guarantee P7).
+//! expire (guarantee P7). A `Need` says what a certificate requires, such as nothing, renewal or a
+//! new key. More urgent needs compare as greater.
 //!
 //! A joined host is a host that entered the federation by invitation. It stores two more sets of
 //! credentials that need renewal. Its commands use the first set. Its workers share the second set
@@ -47,8 +48,8 @@ pub fn keep_renewed(credentials: Credentials) -> BoxFuture<'static, ()> {
                 }),
             );
         }
-        // Publish the shared credentials before the first renewal, which is slow if the authority
-        // is down, so that workers need not wait for it.
+        // Give the process the workers' shared credentials now. The first renewal is slow if the
+        // authority is down, and workers should not have to wait for it.
         host.iter().for_each(|host| host.publish(&credentials));
         loop {
             let need = most_urgent_need(&credentials, host.as_ref());
@@ -73,7 +74,8 @@ pub fn keep_renewed(credentials: Credentials) -> BoxFuture<'static, ()> {
 /// Renews all certificates that are due, and returns the host's current credentials. This call
 /// blocks.
 fn renew_now(credentials: &Credentials) -> Option<HostCredentials> {
-    // With access to the authority, `certificate` renews as a side effect.
+    // In a process that can read the authority's key, `certificate()` renews the certificate as a
+    // side effect.
     if credentials.has_authority() {
         credentials.certificate();
         return None;
@@ -202,7 +204,8 @@ impl HostCredentials {
     }
 }
 
-/// Passes the newest trust list to the host's credentials, and returns the most urgent need of all.
+/// Returns the most urgent need among the certificates of the process and its host. First copies
+/// the process's list of trusted and revoked keys to any credentials that have an older list.
 fn most_urgent_need(process: &Credentials, host: Option<&HostCredentials>) -> Need {
     let Some(host) = host else {
         return process.renewal_need();

@@ -87,8 +87,9 @@ pub fn spawn_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static
 /// Returns how many large files a process may receive at once. The limit for sending is twice as
 /// high.
 ///
-/// A transfer uses up to three file descriptors. With this result, transfers in both directions use
-/// about half of `ulimit -n`, and the rest remains for connections.
+/// A transfer uses up to three file descriptors. For example, a `ulimit -n` of 512 allows 32
+/// incoming and 64 outgoing transfers. They use up to 288 descriptors, which leaves almost half for
+/// connections.
 pub fn transfers_max() -> usize {
     getrlimit(Resource::Nofile)
         .current

@@ -307,6 +307,7 @@ mod tests {
     #[tokio::test]
     async fn stalled_pool_is_bounded_and_does_not_delay_another() {
         let (stalled, healthy) = (ThreadPool::new("stalled", 2), ThreadPool::new("healthy", 2));
+        // The channel simulates a stalled disk: each job blocks on it until `resume` is dropped.
         let (resume, disk) = std::sync::mpsc::channel::<()>();
         let (disk, ended) = (Arc::new(Mutex::new(disk)), Arc::new(RwLock::new(0)));
         let queue = |_: &usize| {
@@ -319,6 +320,7 @@ mod tests {
 
         let accepted = (0..2 * QUEUED_MAX).filter(queue).count();
 
+        // Each of the two threads may already have taken one job out of the queue.
         assert!((QUEUED_MAX..=QUEUED_MAX + 2).contains(&accepted));
         assert_eq!(lock(&stalled.shared().state).threads, 2);
         assert!(healthy.run(|| panic!("a bug")).await.is_err());

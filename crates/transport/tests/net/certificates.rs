@@ -1,4 +1,8 @@
 //! Tests of joining, renewal, revocation and authority rotation, over real connections.
+//!
+//! The authority is the key that signs all certificates, and a rotation replaces it. `derive` uses
+//! a host's credentials to request a certificate for one of its processes. "nd" and "home" are site
+//! names.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -161,6 +165,7 @@ async fn foreman_gets_certificates_only_for_its_own_workers() {
         .await
         .unwrap();
     assert_eq!(federation.connect_error(&worker).await, None);
+    // A certificate names its own key first, and then the key of the host that requested it.
     assert_eq!(worker.keys()[1], foreman.keys()[0]);
     for wanted in [
         peer(Role::Worker, "other", "w1"),
@@ -306,6 +311,7 @@ async fn member_that_lost_its_renewal_reply_survives_a_rotation() {
     let federation = TestFederation::new();
     let foreman = federation.foreman().await;
     federation.authority.rotate().unwrap();
+    // Simulate a lost reply by renewing a copy, so that `foreman` keeps its old certificate.
     let copy = Credentials::from_pem(&foreman.to_pem()).unwrap();
     renew(&copy, &[federation.address()]).await.unwrap();
     let authority = open(federation.dir.path());
@@ -388,6 +394,7 @@ async fn taken_name_is_refused_without_consuming_the_invitation() {
     let joined = join(&token, &address, None, "alex-2").await.unwrap();
     assert_eq!(joined.peer().name, "alex-2");
 
+    // An invitation that specifies the name may reuse a taken name.
     let named = Invitation {
         role: Role::Submitter,
         site: "people".to_owned(),
@@ -453,6 +460,7 @@ async fn a_backup_has_the_key_the_members_and_the_revocations() {
     };
 
     let dir = TempDir::new().unwrap();
+    // A truncated backup is refused, and so is a backup with one changed base64 character.
     assert!(restore(&text[..text.len() / 2], dir.path()).is_err());
     assert!(restore(&text.replacen("MI", "MJ", 1), dir.path()).is_err());
     let summary = restore(&text, dir.path()).unwrap();

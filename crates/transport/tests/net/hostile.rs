@@ -1,5 +1,9 @@
 //! Test cases for peers that a listener must reject, each with its expected close reason and log
 //! message.
+//!
+//! A `World` is a test federation with its own certificate authority. "Alien" means not a member of
+//! the listener's federation. A valid certificate has one URI,
+//! `muster://FEDERATION/SITE/ROLE/NAME`.
 
 use super::*;
 

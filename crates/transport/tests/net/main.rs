@@ -278,6 +278,7 @@ async fn bulk_link_carries_streams_opened_by_either_side() {
         (LinkKind::Bulk, LinkKind::Bulk)
     );
 
+    // 8 MiB of pseudo-random bytes.
     let contents: Vec<u8> = (0..8_u32 << 20)
         .map(|n| (n.wrapping_mul(2_654_435_761) >> 24) as u8)
         .collect();
@@ -409,7 +410,7 @@ async fn dropping_tasks_aborts_them_without_logging() {
 
 // Helpers.
 
-/// A federation with its own directory.
+/// A test federation: a certificate authority in its own temporary directory.
 struct World {
     _home: TempDir,
     dir: PathBuf,

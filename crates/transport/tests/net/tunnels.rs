@@ -50,6 +50,7 @@ async fn a_link_goes_through_tcp_where_udp_is_blocked() {
         (client.carrier(), server.carrier()),
         (Carrier::Tcp, Carrier::Tcp)
     );
+    // 8 MiB of pseudo-random bytes.
     let contents: Vec<u8> = (0..8_u32 << 20)
         .map(|n| (n.wrapping_mul(2_654_435_761) >> 24) as u8)
         .collect();

@@ -1,6 +1,9 @@
-//! Tests of attempts at a four-core worker, from assignment to result. `first(n)` is the first
-//! attempt at task `n`. `template(cores, files)` requests that many cores and the numbered sample
-//! inputs.
+//! Tests of attempts at a four-core worker, from assignment to result.
+//!
+//! `first(n)` is the first attempt at task `n`. `attempt_no(epoch, n)` is attempt `n` in an epoch,
+//! which increases when the master restarts. `template(cores, files)` returns task settings that
+//! request that many cores and the numbered sample inputs. `summarize_reports` returns the pair
+//! (finished attempts, lost attempts).
 
 use std::sync::Arc;
 
@@ -155,6 +158,7 @@ fn a_cancelled_run_is_killed_and_frees_its_resources_when_it_has_ended() {
 fn stop_reports_a_running_attempts_result_and_evicts_a_waiting_attempt() {
     let (mut harness, link) = Harness::linked();
     harness.assign(link, &template(4, &[]), &[first(1), first(2)]);
+    // Task 1 is running, task 2 is waiting, and task 9 is unknown.
     let (master, attempts) = (MASTER, vec![first(1), first(2), first(9)]);
     harness.receive(link, Stop { master, attempts });
     harness.tick();
@@ -291,6 +295,8 @@ fn on_a_full_disk_tasks_get_their_inputs_one_after_the_other() {
     }
     assert_eq!(std::mem::take(&mut harness.fetches).len(), 3);
     harness.finish_fetch(link, 2, FetchResult::DiskFull);
+    // Tasks 2 and 3 give up their partial downloads, so that task 1 can proceed. File 2 is listed
+    // again because the failed fetch also deletes it.
     assert_eq!(harness.deleted_files, [digest(2), digest(3), digest(2)]);
     assert_eq!(
         harness.free_space_requests, 1,

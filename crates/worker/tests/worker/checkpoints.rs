@@ -1,5 +1,6 @@
 //! Tests that a checkpointing attempt saves its state when its worker shuts down (guarantee W1), or
-//! when it is vacated to continue on another worker (guarantee M13).
+//! when it is vacated, that is, stopped so that it can continue on another worker (guarantee M13).
+//! `first(n)` is the first attempt at task `n`.
 
 use muster_proto::Span;
 use muster_proto::machine::Input;
@@ -46,6 +47,7 @@ fn m13_vacated_run_is_lost_unless_it_saved_a_checkpoint() {
 
         harness.end_run(run, AttemptEnd::Ran(run_result.into()));
 
+        // The expected reports, as (finished attempts, lost attempts).
         let expected = if has_saved {
             (vec![(first(1), Err(Failure::Cancelled))], vec![])
         } else {

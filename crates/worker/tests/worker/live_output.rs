@@ -1,4 +1,8 @@
 //! Tests of a parent's requests for the output of a task that is still running.
+//!
+//! `first(n)` is the first attempt at task `n`, and `template(n, &[])` requests `n` of the worker's
+//! four cores. A task's output cannot be read in its first 20 ms, while other tasks may still be
+//! queued in its slot.
 
 use muster_proto::wire::{
     Frame, OutputChunk, OutputSource, OutputUnavailable, ReadOutput, ReadOutputReply,
@@ -88,6 +92,7 @@ fn output_that_was_read_after_the_end_of_the_run_is_not_returned() {
 fn a_task_that_does_not_run_has_no_output() {
     let (mut harness, link, _) = worker_with_running_task();
     harness.assign(link, &template(4, &[]), &[first(2)]);
+    // Task 2 waits for free cores, and task 77 is unknown.
     for task in [first(2), (TaskId(77), first(2).1)] {
         assert!(request_read(&mut harness, link, task).is_none());
         assert_eq!(

@@ -1,5 +1,9 @@
 //! Tests of the worker's link to its parent: reconnecting, resending results, and draining. On each
 //! new link, the worker sends an *offer* of its resources and an *inventory* of its attempts.
+//!
+//! `first(n)` is the first attempt at task `n`. `template(cores, files)` requests that many of the
+//! worker's four cores and the numbered sample inputs. `summarize_reports` returns the pair
+//! (finished attempts, lost attempts).
 
 use muster_proto::machine::{FetchResult, Input};
 use muster_proto::outcome::{Loss, ReturnedFile};

@@ -1,6 +1,9 @@
-//! Tests of slot queues. A run is one execution of a task, and `first(n)` is the first attempt at
-//! task `n`. To avoid idle time between very short runs, the worker queues further runs in a busy
-//! slot. The worker *recalls* a queued run that could start sooner in another slot.
+//! Tests of slot queues. To avoid idle time between very short runs (executions of tasks), the
+//! worker queues further runs in a busy slot. The worker *recalls* a queued run that could start
+//! sooner in another slot.
+//!
+//! `first(n)` is the first attempt at task `n`, and `template(n, _)` requests `n` cores.
+//! `summarize_reports` returns the pair (finished attempts, lost attempts).
 
 use muster_proto::machine::FetchResult;
 use muster_proto::outcome::{AttemptEnd, Loss};
@@ -11,8 +14,11 @@ use crate::harness::{
     Harness, KILLED, StartedRun, digest, first, ran_for, summarize_reports, template,
 };
 
-/// Creates a four-core worker that has seen a 1 ms run, and assigns it `tasks` one-core tasks,
-/// numbered from 2. Also returns the runs that it started or queued.
+/// Creates a four-core worker that has finished task 1 in 1 ms, and assigns it `tasks` one-core
+/// tasks, numbered from 2. Also returns the runs that it started or queued.
+///
+/// Task `n` gets run `n`. Runs 2 to 5 occupy the four slots. Run 6 is queued behind run 2, run 7
+/// behind run 3, and so on.
 fn worker_with_short_runs(tasks: u64) -> (Harness, LinkId, Vec<StartedRun>) {
     let (mut harness, link) = Harness::linked();
     harness.assign(link, &template(4, &[]), &[first(1)]);
@@ -39,6 +45,7 @@ fn short_runs_are_queued_evenly_in_all_slots() {
         .iter()
         .map(|(run, after, _)| (run.0, after.map(|ahead| ahead.0)))
         .collect();
+    // Each pair is (run, the run that it is queued behind).
     let running = [(2, None), (3, None), (4, None), (5, None)];
     let queued = [
         (6, Some(2)),
@@ -75,6 +82,8 @@ fn tasks_with_fast_abort_or_different_resources_are_not_queued() {
     let mut fast_abort_template = template(2, &[]);
     fast_abort_template.policy.fast_abort_percent = Some(300);
     harness.assign(link, &fast_abort_template, &[first(2), first(3), first(4)]);
+    // Task 1 has run, and tasks 2 and 3 fill the cores. Task 4 is not queued, because fast abort
+    // (of unusually slow attempts) needs a report of its start.
     assert_eq!(harness.take_started().len(), 1 + 2);
 
     let (mut harness, link, _) = worker_with_short_runs(4);
@@ -85,6 +94,7 @@ fn tasks_with_fast_abort_or_different_resources_are_not_queued() {
 #[test]
 fn a_run_that_is_queued_for_long_is_recalled_and_starts_elsewhere() {
     let (mut harness, link, _) = worker_with_short_runs(5);
+    // A run may stay queued for 20 ms.
     harness.now = harness.now + Span::millis(21);
     harness.end_run(RunId(3), ran_for(Span::millis(22), Vec::new()));
     assert_eq!(harness.recalled, [RunId(6)]);

@@ -34,12 +34,13 @@ pub fn made_directory<'a>(command: &str, output: &'a str) -> Option<&'a str> {
                         .any(|operand| plain_name(operand) == directory)
             }
             (Some("cp" | "mv" | "ln"), [source, target]) => {
-                // `cp SOURCE DIR` creates `DIR` only if it does not copy into an existing `DIR`.
+                // `cp -r a out` creates `out` if it is missing, and otherwise creates `out/a`.
                 let copied_into = format!(
                     "{directory}/{}/",
                     plain_name(source).rsplit('/').next().unwrap_or_default()
                 );
-                // A wildcard source, or an output under `DIR/SOURCE`, suggests that `DIR` exists.
+                // So if the output is `out/a` or lies below it, the command expects `out` to exist.
+                // A wildcard source suggests the same.
                 target.trim_start_matches("./") == directory
                     && !source.contains(['*', '?', '[', '$'])
                     && !format!("{}/", plain_name(output)).starts_with(&copied_into)

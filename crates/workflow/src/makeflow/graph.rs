@@ -115,7 +115,8 @@ impl Graph {
 
     /// Returns the rules of one dependency cycle, if there is any.
     fn find_cycle(&self) -> Option<Vec<u32>> {
-        // Repeatedly remove the rules without predecessors. `unmet` counts those left per rule.
+        // Repeatedly remove the rules that have no predecessors left. `unmet[rule]` is the number
+        // of the rule's predecessors that have not been removed yet.
         let mut unmet: Vec<usize> = self.predecessors.iter().map(Vec::len).collect();
         let numbers = 0..u32::try_from(unmet.len()).unwrap_or(u32::MAX);
         let mut ready: Vec<u32> = numbers.filter(|rule| unmet[*rule as usize] == 0).collect();

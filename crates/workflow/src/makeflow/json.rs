@@ -63,8 +63,9 @@ pub fn from_json(value: &Value) -> Result<Makeflow, InvalidWorkflow> {
     let rules = workflow.get("rules").and_then(Value::as_array);
     let rules = rules.ok_or_else(|| invalid("rules", "there must be a list of rules"))?;
     let budget = ExpansionBudget::default();
-    // Maps each category to (its latest rule's own variables, that rule's merged environment). The
-    // category's next rule shares the environment if it sets the same variables.
+    // Consecutive rules of a category share one environment if they set the same variables. For
+    // each category, this map holds the variables that its last rule set, and the full environment
+    // that was built for that rule.
     let mut cache = BTreeMap::new();
     for (number, value) in rules.iter().enumerate() {
         let path = format!("rules[{number}]");

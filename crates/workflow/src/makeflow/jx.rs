@@ -291,8 +291,9 @@ impl Evaluator<'_> {
         Ok(value)
     }
 
-    /// Updates the memory estimate after `value` has been computed, and checks the limits.
-    /// Temporary values are gone by then, so the estimate is at most `held_before` plus the size of
+    /// Updates the memory estimate after `value` has been computed, and checks the limits. Every
+    /// value adds a fixed overhead of `SLOT_BYTES`. The temporary values of the computation are
+    /// gone, so the estimate is capped at its earlier level, `held_before`, plus the size of
     /// `value`.
     fn release_temporaries(&mut self, held_before: u64, value: &Value) -> Result<(), SyntaxError> {
         self.usage.held_bytes =

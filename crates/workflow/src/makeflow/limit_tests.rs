@@ -12,6 +12,7 @@ use super::*;
 fn oversized_jx_error_names_the_limit() {
     let nest_in_lists =
         |text: &str, depth| format!("{}{text}{}", "[".repeat(depth), "]".repeat(depth));
+    // Sets `a` to `first`, and then 200 times to `next`. With `a + a`, the size doubles each time.
     let redefine = |first: &str, next: &str| {
         let redefinitions = format!(r#", "a": {next}"#).repeat(200);
         format!(r#"{{"define": {{"a": {first}{redefinitions}}}}}"#)
@@ -63,6 +64,7 @@ fn large_jx_within_limits_evaluates_correctly() {
     for (text, value) in [
         ("1+".repeat(100_000) + "1", json!(100_001)),
         (
+            // The inner `n` (1) hides the outer `n` (9999), so the list is small.
             "[[m for n in [1] for m in range(n) for k in range(n)] for n in [9999]]".to_owned(),
             json!([[0]]),
         ),
@@ -99,6 +101,7 @@ fn a_million_rules_are_within_the_limits_of_jx() {
 
 #[test]
 fn oversized_expansion_error_names_the_limit() {
+    // Defines a variable `A` of 2^times bytes.
     let doubled = |times| format!("A=x\n{}", "A=$(A)$(A)\n".repeat(times));
     for (text, limit) in [
         (doubled(45), TEXT_BYTES),

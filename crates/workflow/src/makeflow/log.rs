@@ -9,6 +9,8 @@
 //! lines are hexadecimal, except times, rule numbers and task IDs. A `name` is a [`name_hash`]. A
 //! `fingerprint` is a hash of a rule's command and file names, and identifies the rule even if
 //! rules are reordered. An `incarnation` identifies the master instance that issued a task ID.
+//! `decimals` is the format of floating-point numbers. Each `coarse` field is the preceding hash,
+//! computed with file times in whole seconds.
 //!
 //! | line | meaning |
 //! |---|---|
@@ -98,7 +100,8 @@ pub struct Success {
 /// preserve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RuleStamp {
-    /// Covers the rule's variables and arguments, and the sizes and times of its source files.
+    /// Covers the rule's variables and arguments, and the sizes and times of its source files (the
+    /// inputs that no rule produces).
     pub inputs: [u64; 2],
     /// Covers the sizes and times of the outputs.
     pub outputs: [u64; 2],
@@ -118,9 +121,12 @@ pub struct Owned {
     pub owns_only_names: bool,
     /// Whether the output is a file or symbolic link. A directory that replaces it is not owned.
     pub is_file: bool,
-    /// The `name_hash` of each path. An output file that existed before the rule is listed by a
-    /// hash of its size and time instead. When the rule changes that file, the hash no longer
-    /// matches, and the file counts as created by the rule.
+    /// The `name_hash` of each listed path.
+    ///
+    /// There is one special case. If the output file existed before the rule ran, it is listed as
+    /// an exception, but by a hash of its size and time. While the file is unchanged, the hash
+    /// matches and the file is not the rule's. Once the rule overwrites the file, the hash no
+    /// longer matches, so the file counts as created by the rule.
     pub names: BTreeSet<u64>,
 }
 
@@ -492,6 +498,7 @@ pub fn run_times(text: &str) -> BTreeMap<u32, u64> {
         };
         let rule = u32::try_from(rule).unwrap_or(u32::MAX);
         match state {
+            // The codes are those of `RuleState`: 1 is running, and 2 is complete.
             1 => drop(started.insert(rule, time)),
             2 => {
                 let start_us = started.remove(&rule);

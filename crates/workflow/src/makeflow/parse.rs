@@ -1,4 +1,5 @@
-//! Parses workflows in Makeflow's Make-like syntax.
+//! Parses workflows in Makeflow's Make-like syntax. A `Part` is a byte range of the workflow's
+//! text. A *category* is a named group of rules with common default resources.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -69,6 +70,7 @@ struct Parser<'a> {
     offset: usize,
     /// The number of the physical line on which the current logical line starts.
     start_line: u32,
+    /// The number of the physical line on which the current logical line ends.
     end_line: u32,
     /// Looks up a variable in the process's environment.
     process: &'a dyn Fn(&str) -> Option<String>,
@@ -448,6 +450,7 @@ impl<'a> Parser<'a> {
             let value = resources.get_mut(name).and_then(|resource| *resource);
             environment.extend(value.map(|value| (name.to_owned(), value.to_string())));
         }
+        // The bytes charged to the memory budget, which are released if the environment is shared.
         let mut bytes = 0;
         // If the workflow sets `BATCH_OPTIONS`, the variable is passed on even without `export`.
         let options = BATCH_OPTIONS.to_owned();

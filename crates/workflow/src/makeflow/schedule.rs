@@ -36,6 +36,7 @@ pub struct Schedule {
     collection: Collection,
     /// How many rules still need each file, or `None` for files that are kept.
     uses: Vec<Option<u32>>,
+    /// The files that no rule needs any more, and that have not been deleted yet.
     unneeded: Vec<u32>,
     /// The bytes available to rules that start early, if storage is limited.
     spare_bytes: Option<u64>,
@@ -185,7 +186,7 @@ impl Schedule {
         self.states[rule as usize] == State::Waiting
     }
 
-    /// Records that a rule did not run because a dependency failed.
+    /// Puts a rule back into the waiting state, because a dependency failed before it could run.
     pub fn hold(&mut self, rule: u32) {
         self.set_state(rule, State::Waiting);
     }
@@ -275,7 +276,8 @@ impl Schedule {
 pub(super) fn uses_of_files(makeflow: &Makeflow, graph: &Graph) -> Vec<Option<u32>> {
     let mut uses = vec![None; makeflow.files.len()];
     for rule in &makeflow.rules {
-        // A rule releases a file once for each mention, so each mention counts as a use.
+        // A rule that lists a file twice counts as two uses, because it also releases the file
+        // twice when it completes.
         for input in &rule.inputs {
             if graph.producer_of(makeflow, input.file).is_some() {
                 *uses[input.file as usize].get_or_insert(0) += 1;

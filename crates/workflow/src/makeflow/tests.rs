@@ -82,6 +82,7 @@ fn dependency_cycle_is_rejected() {
 
 #[test]
 fn failed_rule_blocks_only_its_dependents() {
+    // Rule 1 (b) depends on rule 0 (a). Rule 2 (c) is independent.
     let text = "a:\n\ttouch a\nb: a\n\ttouch b\nc:\n\ttouch c\n";
     let makeflow = parse_workflow(text).expect("the workflow is valid");
     let graph = Graph::of(&makeflow).expect("the dependency graph is valid");
@@ -106,6 +107,7 @@ fn input_named_twice_stays_until_its_last_reader_ends() {
         schedule.start(rule);
         schedule.succeed(&makeflow, &graph, rule).len()
     });
+    // The number of files deleted after each rule: `a` is deleted only after rule c.
     assert_eq!(deleted, [0, 0, 1]);
 }
 
@@ -198,6 +200,8 @@ proptest! {
 
 #[test]
 fn forecast_predicts_duration_critical_path_and_concurrency() {
+    // Rule a takes 1 µs. Then b, c and d can run in parallel for 5 µs each, and finally e takes 2
+    // µs.
     let text = "a:\n\ta\nb: a\n\tb\nc: a\n\tc\nd: a\n\td\ne: b c d\n\te\n";
     let makeflow = parse_workflow(text).expect("the workflow is valid");
     let graph = Graph::of(&makeflow).expect("the dependency graph is valid");

@@ -3,8 +3,9 @@
 //! When a rule succeeds, the log stores a stamp: hashes of the sizes and modification times of its
 //! files. This module computes stamps and compares them with the logged stamps.
 //!
-//! Each `[u64; 2]` is a pair of hashes: `[0]` uses exact times, and `[1]` uses whole seconds. The
-//! current exact hash may match either logged hash, because tools such as `tar` round times down.
+//! Each `[u64; 2]` is a pair of hashes: `[0]` uses exact times, and `[1]` (the *coarse* hash) uses
+//! whole seconds. A file counts as unchanged if its current exact hash equals either logged hash.
+//! For example, `tar` restores a time of 12.7 s as 12.0 s, which still matches the coarse hash.
 
 use std::collections::BTreeMap;
 
@@ -82,6 +83,7 @@ pub fn up_to_date(
     // line of its success is used.
     let mut started_at_line = vec![0; makeflow.rules.len()];
     let order = graph.order();
+    // The number of readers of each intermediate file. Final outputs have `None`.
     let uses = uses_of_files(makeflow, graph);
     for &number in &order {
         let rule = &makeflow.rules[number as usize];
@@ -106,7 +108,8 @@ pub fn up_to_date(
             .outputs
             .iter()
             .filter(|output| uses[output.file as usize].is_none());
-        // Check conditions 2 to 6. A removed final output must have been restored.
+        // Check conditions 2 to 6. If the log says that a final output was garbage-collected, the
+        // file must exist again.
         if start_line < Some(success.line)
             && final_outputs.all(|output| {
                 !logged.removed.contains(&name_hash(makeflow.name(output)))
@@ -121,7 +124,8 @@ pub fn up_to_date(
             statuses[number as usize] = RuleStatus::UpToDate;
         }
     }
-    // Going backwards, find the rules whose deleted outputs are needed by a rule that will run.
+    // Going backwards, find the rules whose garbage-collected outputs are needed by a rule that
+    // will run.
     for number in order.into_iter().rev().map(|number| number as usize) {
         let is_needed = graph.successors[number]
             .iter()
@@ -207,6 +211,8 @@ fn has_same_outputs(
             None => return false,
         }
     }
+    // The stamp covers all outputs, so it cannot match after one was garbage-collected. In that
+    // case, check that the remaining outputs are older than the success.
     let stamp = success.stamp.filter(|_| !has_removed);
     stamp.map_or(are_older, |stamp| {
         stamp

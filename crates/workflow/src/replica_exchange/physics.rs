@@ -3,7 +3,8 @@
 
 use super::{Statistics, SwapStats};
 
-/// Returns one sentence for each failed check.
+/// Returns one sentence for each failed check. `energies` has one entry per rung, and `pairs[i]`
+/// counts the swaps between rungs `i` and `i + 1`.
 pub fn faults(temperatures: &[f64], energies: &[Statistics], pairs: &[SwapStats]) -> Vec<String> {
     let mut faults = Vec::new();
     if energies.iter().any(|energy| energy.count() < COUNT_MIN) {
@@ -60,8 +61,8 @@ fn check_energy_rise(
     })
 }
 
-/// Returns a message if two neighbouring rungs never swap or always swap. No swaps split the
-/// ensemble in two. Constant swaps mean that the temperatures are effectively equal.
+/// Returns a message if two neighbouring rungs never swap or always swap. If they never swap, no
+/// replica can cross between them. If they always swap, their temperatures are effectively equal.
 fn check_swap_rate(temperatures: &[f64], pair: &SwapStats, cold: usize) -> Option<String> {
     let verdict = match (pair.tried, pair.accepted) {
         (0, _) => "were never tried",

@@ -5,6 +5,9 @@
 //! The potential energy at temperature T is distributed as exp(-E/T)/T, so its mean and standard
 //! deviation are both T. Neighbouring temperatures (rungs) T and rT accept the fraction 2 / (1 + r)
 //! of their swaps.
+//!
+//! The arguments of `plan` are the coldest and hottest temperature, the number of rungs, the seed,
+//! and the number of initial rounds that the statistics leave out.
 
 use super::*;
 
@@ -12,6 +15,7 @@ use super::*;
 fn acceptance_rate_matches_theory() {
     let exchange = run_ensemble(plan(1.0, 5.0625, 5, 21, 100), Memory::None, 20_000);
     for pair in exchange.pairs() {
+        // Each pair is tried in every second one of the 19,900 counted rounds.
         assert_eq!(pair.tried, 9_950);
         // The temperature ratio is 1.5, so theory predicts 2 / 2.5 = 0.8.
         let (observed, expected) = (

@@ -11,8 +11,8 @@
 //! starting processes.
 //!
 //! Muster's daemons are started before timing begins, with empty caches in each round. The workers
-//! of a site share files on disk, while sites use the network. All systems run as an unprivileged
-//! user, and all outputs are compared byte by byte.
+//! of a site share files on disk, while sites use the network. All systems run as an ordinary
+//! (unprivileged) user, and all outputs are compared byte by byte.
 
 use std::fs;
 use std::io::ErrorKind;

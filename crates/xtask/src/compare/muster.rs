@@ -80,8 +80,8 @@ fn command_in(home: &Path, workload: &Workload, arguments: &str) -> Command {
     command
 }
 
-/// Runs the benchmark and returns tasks per second. Without a `program`, it uses null tasks, which
-/// start no process.
+/// Runs `muster bench dispatch` and returns tasks per second. Without a `program`, it uses null
+/// tasks, which start no process.
 pub fn measure(workload: &Workload, program: Option<&Path>) -> Result<f64> {
     let tasks = match program {
         Some(_) => workload.tasks,

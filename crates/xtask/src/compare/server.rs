@@ -90,6 +90,7 @@ impl NetworkNamespace {
             .args(["stdbuf", "-oL"])
             .args(args)
             .current_dir(folder)
+            // `makeflow` initialises Open MPI. This setting keeps MPI from looking for ssh.
             .env("OMPI_MCA_plm", "isolated");
         ObservedProcess::spawn(&mut command)
     }
@@ -175,6 +176,7 @@ mod tests {
 
     #[test]
     fn wait_for_output_returns_the_text_after_the_marker() {
+        // The script exits after its output, because `read` finds an empty standard input.
         let mut server = spawn_script("echo hello; echo listening on port 17.; read forever");
         assert_eq!(server.wait_for_output("listening on port ").unwrap(), "17");
         assert!(

@@ -21,7 +21,7 @@ use crate::clock::Stopwatch;
 /// when it does not use it.
 const PACKAGES: [&str; 2] = ["coop-computing-tools", "openmpi-bin"];
 
-/// How the worker connects to the manager.
+/// How the worker connects to the manager, which is Work Queue's word for a master.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Chain {
     /// Directly.
@@ -35,6 +35,7 @@ pub fn prepare() -> Result<()> {
     let is_installed = |tool: &str| {
         let result = Command::new(tool)
             .arg("--version")
+            // Keep Open MPI from looking for ssh.
             .env("OMPI_MCA_plm", "isolated")
             .output();
         result.is_ok_and(|output| output.status.success())

@@ -1,4 +1,5 @@
-//! Tests for the wrapper that starts test programs.
+//! Tests for the wrapper that starts test programs. Under root, it runs a program as the user
+//! `nobody`, and then reruns as root the tests that ask for root.
 
 use std::fs::Permissions;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
@@ -30,6 +31,8 @@ fn test_user_sees_only_toolchains_in_private_directory() {
     let toolchains =
         toolchains_with(&["a/tool", "private", "link"].map(|name| base.path().join(name)));
 
+    // The user can read the three toolchain directories and write to its home, but cannot see
+    // `a/secret`. It is `nobody` (65534), without other groups or capabilities.
     let mut check = shell(
         "cd \"$0\"; cat a/tool/file private/file link/file; test ! -e a/secret; touch ~/file
         test \"$(id -u) $(id -G)\" = '65534 65534'; grep -qx 'CapEff:.0*' /proc/self/status",
@@ -52,6 +55,7 @@ fn reruns_as_root_only_on_request_and_reports_either_failure() {
         return;
     }
     let log = tempfile::NamedTempFile::new().unwrap();
+    // Logs that the test `disks::full` needs root, as `require_root` would.
     let request_root = r#"printf 'needs-root\tdisks::full\tcase\t\n' >> "$MUSTER_SKIP_LOG""#;
     for (user_script, root_script, expected_code) in [
         ("true", "exit 3", 0),

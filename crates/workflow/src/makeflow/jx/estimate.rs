@@ -14,7 +14,8 @@ pub(super) struct MinSize {
     pub bytes: u64,
 }
 
-/// Estimates an item's minimum size from the loops whose lengths are known before evaluation.
+/// Returns a lower bound on what one list item expands to. For example, `x for x in range(10) for y
+/// in range(20)` produces 200 values, each of at least `SLOT_BYTES` bytes.
 pub(super) fn least_size(item: &Item, variables: &BTreeMap<Rc<str>, Value>) -> MinSize {
     Estimator {
         variables,

@@ -102,6 +102,8 @@ impl Evaluator<'_> {
             .check(fetch_depth)
             .and_then(|()| Ok(self.external.read(file)?));
         let text = text.map_err(|error| self.error(offset, error.in_file(file)))?;
+        // Reading the file costs `READ_STEPS`, plus one step for each copied variable and for every
+        // 8 bytes of text.
         let mut inner = Evaluator {
             text: &text,
             at: 0,
@@ -113,7 +115,7 @@ impl Evaluator<'_> {
                 steps: self.usage.steps
                     + READ_STEPS
                     + (self.variables.len() + text.len() / 8) as u64,
-                // Charge for the text and an estimate of its syntax tree.
+                // The text and its syntax tree are estimated at 8 bytes for each byte of text.
                 held_bytes: self.usage.held_bytes + 8 * text.len() as u64,
                 ..self.usage
             },

@@ -84,8 +84,10 @@ pub(super) fn parse(text: &str) -> Result<Expression, SyntaxError> {
 struct Parser<'a> {
     text: &'a str,
     at: usize,
+    /// The number of nested expressions that are being parsed at the current position.
     depth: usize,
-    /// The greatest tree depth within the current operand. Each postfix `[i]` or `.f()` adds one.
+    /// The greatest depth of the syntax tree within the current operand. It can exceed `depth`:
+    /// `a[0][0][0]` is parsed in a loop, but each `[0]` adds a level to the tree.
     deepest: usize,
 }
 

@@ -1,5 +1,6 @@
-//! Runs the file transfer benchmark on Work Queue and TaskVine, both driven by `makeflow` with one
-//! rule per task.
+//! Runs the file transfer benchmark on Work Queue and TaskVine, two schedulers from the cctools
+//! suite. `makeflow` drives both with one rule per task, and acts as their *manager*, which is
+//! their word for a master.
 //!
 //! Work Queue comes from Debian's package. Debian does not package TaskVine, so it is measured only
 //! if `vine_worker` is in `PATH`, next to a `makeflow` of the same release. The cctools sources
@@ -135,6 +136,7 @@ pub fn measure(load: &FileLoad, folder: &Path, topology: Topology) -> Result<Mea
 fn bytes_sent(log: &str) -> Result<u64> {
     let mut names = log.lines().next().unwrap_or_default().split_whitespace();
     let column = names.position(|name| name == "bytes_sent");
+    // Subtract one for the `#`, which the data lines lack.
     let column = column.context("the manager's log has no bytes_sent")? - 1;
     let last = log.lines().last().unwrap_or_default();
     let bytes = last.split_whitespace().nth(column);

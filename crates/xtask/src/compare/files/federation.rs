@@ -32,6 +32,7 @@ pub fn measure(load: &FileLoad, folder: &Path) -> Result<Measurement> {
     let tasks_by_site = federation.run()?;
     let seconds = stopwatch.elapsed().as_secs_f64();
     let after = federation.sent()?;
+    // The bytes sent to a site, divided by the size of the inputs that the site needed.
     let sent_ratio = |(site, sent): (String, u64)| {
         let tasks = tasks_by_site.get(&site).copied().unwrap_or(0);
         let sent = sent - before.get(&site).copied().unwrap_or(0);

@@ -8,7 +8,9 @@ use super::copies::cores;
 use super::load::FileLoad;
 use super::{Contender, Entry};
 
-/// Formats each system's median time, in seconds and relative to `cp`.
+/// Formats each system's median time, in seconds and relative to `cp`. The column `sent/site` is
+/// the bytes that the master sent to a site, divided by the size of the site's inputs, so 1 is
+/// ideal.
 pub fn format_table(load: &FileLoad, entries: &[Entry]) -> String {
     let mut text = format!(
         "\n{} tasks, {} MiB shared, {} KiB in and {} KiB out of each, {} sites of {} workers, medians of {ROUNDS}\n\n",
