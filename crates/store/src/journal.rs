@@ -215,8 +215,8 @@ impl Journal {
         result.map_err(|error| JournalError::locked(self.dir.clone(), error))
     }
 
-    /// Creates a segment for the batch. Reuses the last segment's number if none of its records
-    /// were acknowledged.
+    /// Creates a segment for the batch. If the last segment contains a committed record, the new
+    /// segment follows it. Otherwise the new segment replaces it and takes its number.
     fn start_segment(&mut self) -> io::Result<SegmentWriter> {
         // `header.lsn` is the number of the last segment's first record.
         if self.header.lsn <= self.durable {
@@ -254,7 +254,7 @@ fn create_if_missing(dir: &Path, limits: Limits) -> Result<(), JournalError> {
     }
     for (path, name) in list_files(dir)? {
         // Segments without a manifest mean that the manifest was lost. The exception is an empty
-        // first segment, which an interrupted creation leaves behind.
+        // segment 1 of generation 1, which is left behind if this function is interrupted.
         let is_manifest_lost = match name {
             FileName::Segment(1, 1) => path.metadata()?.len() > FILE_HEADER_BYTES as u64,
             FileName::Segment(..) => true,

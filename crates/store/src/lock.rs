@@ -266,7 +266,9 @@ impl RecordedHolder {
             // The host has rebooted since the file was written.
             Some(host) if host.boot != this_host.boot => false,
             Some(_) | None => {
-                // On the same host, our `flock` proves that the holder is gone. Else check its PID.
+                // The holder ran on this host. If our `flock` succeeded, the holder must be gone,
+                // because it would still have the lock. Without `flock`, check whether its PID
+                // exists.
                 let is_other_process = self.pid != std::process::id();
                 !has_flock && is_other_process && Path::new(&format!("/proc/{}", self.pid)).exists()
             }

@@ -27,7 +27,7 @@ pub enum Durability {
     Unsynced,
 }
 
-/// A complete file under a temporary name.
+/// A complete file that still has a temporary name. Publishing it gives it its final name.
 pub trait Draft {
     fn file(&self) -> &File;
 

@@ -57,8 +57,9 @@ pub fn encode(record: &impl Record) -> Vec<u8> {
 /// that decoding rejects missing bytes, extra bytes and an unknown schema. `newest` is the highest
 /// schema number that the record type supports.
 ///
-/// Each name ends in a schema number, as in `name.2`. If the record now encodes with a newer
-/// schema, its old golden file must still decode to the same record.
+/// A schema is a version of a record's encoding, and each name ends in a schema number. For
+/// example, if the record `task.1` now encodes with schema 2, then `task.1.hex` must still decode
+/// to the record, and the new bytes are compared with `task.1-as-2.hex`.
 ///
 /// # Panics
 /// Panics if any record fails a check.

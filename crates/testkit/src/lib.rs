@@ -1,9 +1,10 @@
 //! Test helpers: skips, golden files, sample values, small disks, reserved ports, and
 //! `ProtectedTree`.
 //!
-//! Security tests create a `ProtectedTree` outside Muster's directories, run a hostile case, and
-//! check that the tree is unchanged. It contains secrets, programs, symbolic links, pipes, hard
-//! links, and directories named like those that Muster cleans up.
+//! A hostile case is a security test with malicious input, for example a symbolic link that leads
+//! out of Muster's directories. The test creates a `ProtectedTree` outside those directories, and
+//! checks afterwards that the tree is unchanged. The tree contains secrets, programs, symbolic
+//! links, pipes, hard links, and directories named like those that Muster cleans up.
 //!
 //! `crates/testkit/hostile-cases.md` lists the hostile cases, and [`assert_listed`] checks that the
 //! tests match that list.

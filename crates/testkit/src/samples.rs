@@ -17,7 +17,8 @@ use muster_proto::{
 
 /// The master ID used in all samples.
 pub const MASTER: MasterId = MasterId(77);
-/// Sample outputs with this number or higher stay at their site.
+/// Sample files are identified by a number. An output with this number or higher stays at the site
+/// that produced it, and any other output is sent to the master.
 const SITE_OUTPUTS_FROM: u8 = 100;
 
 /// Identifies an attempt when the master is implied.
@@ -32,6 +33,7 @@ pub fn peer(role: Role, name: &str) -> Peer {
     }
 }
 
+/// Returns the number of attempt `n` in `epoch`. A master's epoch increases when it restarts.
 pub fn attempt_no(epoch: u32, n: u32) -> AttemptNo {
     AttemptNo {
         epoch: Epoch(epoch),
@@ -64,7 +66,7 @@ pub fn file(n: u8) -> FileRef {
     FileRef { digest, bytes: 10 }
 }
 
-/// Returns a task template that requests one core and has no files.
+/// Returns a template (the settings that several tasks share) with one core and no files.
 ///
 /// # Panics
 /// Does not panic in practice, because the sample command is valid.
@@ -157,7 +159,8 @@ pub fn ran_with_measurements() -> Arc<RunResult> {
     ran
 }
 
-/// Returns a single-frame inventory of the one-core attempts in `held`, which belong to [`MASTER`].
+/// Returns an inventory, the frame in which a worker or foreman lists its attempts after a
+/// reconnect. Each attempt in `held` uses one core and belongs to [`MASTER`].
 pub fn inventory(held: &[TaskAttempt], settled: bool) -> Inventory {
     let held = held.iter().map(|held| HeldAttempt {
         basis: muster_proto::task::Basis::default(),

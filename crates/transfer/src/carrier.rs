@@ -1,9 +1,11 @@
 //! The two kinds of stream that carry a transfer's file data: QUIC, and TLS over TCP.
 //!
 //! Every transfer has a QUIC stream, which carries the request and the reason for any abort. A
-//! transfer may also have a TCP stream, which carries only the file data. Closing the QUIC
-//! connection also ends the TCP stream. Permissions, revocation and verification therefore work the
-//! same way for both kinds.
+//! transfer may also have a TCP stream, which carries only the file data.
+//!
+//! TCP needs no security checks of its own. Permissions are checked on the request, closing the
+//! QUIC connection (as after a revocation) also ends the TCP stream, and the data is verified in
+//! the same way for both kinds.
 
 use std::time::Duration;
 
@@ -175,6 +177,7 @@ impl Source for Direction<RecvStream> {
         let Some(tcp) = &mut self.tcp else {
             return self.quic.read_arrived(bytes_max, contents).await;
         };
+        // `read` returns the number of bytes, which is 0 at the end of the stream.
         if let Ok(1..) = tcp.read(bytes_max, contents).await {
             return Ok(ReadStatus::Data);
         }

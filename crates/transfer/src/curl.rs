@@ -150,6 +150,7 @@ mod tests {
             "contents"
         );
         let error = download(&format!("{existing_url}c")).expect_err("the file is missing");
+        // Exit code 37 means that `curl` could not read the file.
         assert!(error.to_string().contains("curl: (37)"), "{error}");
     }
 }

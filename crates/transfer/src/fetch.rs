@@ -143,6 +143,7 @@ pub async fn receive(
     let (mut bytes_left, mut chunk) = (bytes, Vec::new());
     while bytes_left > 0 || !chunk.is_empty() {
         let (next_bytes, unlimited) = (bytes_left.min(CHUNK_BYTES as u64), RateLimiter::default());
+        // Write the previous chunk to disk while reading the next chunk.
         let (written, next) = tokio::join!(
             file.write(chunk),
             stream::read_small(stream, next_bytes, &unlimited)
@@ -193,8 +194,8 @@ impl SmallFileFetch<'_> {
         pushes: Option<Arc<Pushes>>,
     ) -> Result<(), ReceiveError> {
         loop {
-            // Reserve memory only for nearby peers. On a high-latency link, packs are small and the
-            // link's window already limits memory use.
+            // A distant (high-latency) link needs no memory reservation, because its packs are
+            // small and its flow-control window already limits memory use.
             let bytes = if link.is_distant() {
                 0
             } else {
@@ -238,7 +239,9 @@ impl SmallFileFetch<'_> {
         let digests = self.digests(missing);
         // The peer has these files, so never push them back.
         pushes.record_transfers(&digests);
-        // Pairs of a file's index and the push to wait for, which is 0 if the file has arrived.
+        // Either all files arrive as pushes first, or the answer to the request arrives first. Both
+        // cases yield a pair (file index, push number) for each pushed file. The peer numbers its
+        // pushes, and 0 means that there is no push left to wait for.
         let pushed = tokio::select! {
             biased;
             () = pushes.wait_for_files(&digests) => missing.iter().map(|index| (*index, 0)).collect(),
@@ -267,9 +270,9 @@ impl SmallFileFetch<'_> {
             .collect()
     }
 
-    /// Requests the files at the indexes in `missing`. For a file that was already pushed, the peer
-    /// answers only with the push's sequence number. Returns the index and sequence number of each
-    /// such file.
+    /// Requests the files at the indexes in `missing`. If the peer has already pushed a file, it
+    /// answers with the number of that push instead of the contents. Returns (file index, push
+    /// number) for each such file.
     async fn request_files(
         &mut self,
         link: &Link,
@@ -284,6 +287,7 @@ impl SmallFileFetch<'_> {
         let mut pushed = Vec::new();
         for index in missing {
             let bytes = stream::read_length(&mut receiving).await?;
+            // `ABSENT` and `PUSHED` are markers that the peer sends in place of a length.
             if bytes == ABSENT {
                 self.set_result(*index, FetchResult::Absent);
             } else if bytes == PUSHED {

@@ -1,5 +1,6 @@
 //! The fetch queue, which decides which files to request next from each peer. It also tracks
-//! forgotten files: files that are no longer needed and are due to be removed from the store.
+//! forgotten files, which are no longer needed. The caller collects them with `take_forgotten` and
+//! deletes them from the store.
 //!
 //! Small and large files are queued separately, because a task that reads a few kilobytes should
 //! not wait for another task's database. Neither size class may use all of a link's streams. Within
@@ -33,7 +34,7 @@ pub struct FetchQueue {
 struct LinkQueue {
     small: SizeClass,
     large: SizeClass,
-    /// The number of results that the state machine expects for each digest.
+    /// How many unfinished fetches each file has on this link. Each fetch gets its own result.
     pending_results: BTreeMap<Digest, u32>,
 }
 
@@ -43,7 +44,7 @@ struct SizeClass {
     /// Queued files, ordered by urgency and then by request order.
     waiting: BTreeMap<(Reverse<Urgency>, u64), FileRef>,
     last_sequence: u64,
-    /// The urgency of each batch in progress.
+    /// The urgency of each open stream. Each stream carries one batch.
     streams: Vec<Urgency>,
     /// The link's flow-control window when the last batch finished. A larger window allows more
     /// streams.
@@ -369,6 +370,7 @@ mod tests {
             .iter()
             .map(|batch| batch.wanted.len())
             .collect();
+        // The nine small files are split into batches of 6 and 3. Each large file is a batch.
         assert_eq!(sizes, [6, 3, 1, 1], "packs of at most 4 MiB");
     }
 
@@ -402,6 +404,7 @@ mod tests {
     fn fetches_start_in_order_of_urgency() {
         let mut queue = FetchQueue::default();
         let large = |n| file(n, SMALL_BYTES + 1);
+        // Returns the number `n` of each batch's file.
         let numbers = |batches: &[FetchBatch]| -> Vec<u8> {
             let first = |batch: &FetchBatch| batch.wanted[0].digest.0[0];
             batches.iter().map(first).collect()

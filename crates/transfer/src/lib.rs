@@ -69,7 +69,8 @@ pub struct ConnectionPool {
 struct PoolState {
     /// Each peer's connection, with the connection's sequence number.
     by_peer: BTreeMap<Peer, (u64, Link)>,
-    /// The push state of each connection to a master or foreman.
+    /// For each connected master or foreman, the record of pushes: small files that one side sends
+    /// before the other requests them.
     pushes: BTreeMap<Peer, Arc<Pushes>>,
     /// The sequence number of the newest connection. These numbers distinguish successive
     /// connections to the same peer.
@@ -204,8 +205,8 @@ pub const PACK_BYTES: u64 = 4 << 20;
 pub const PACK_FILES: usize = 256;
 /// The size of one disk read or write.
 pub const CHUNK_BYTES: usize = 256 << 10;
-/// The size of one request for part of a large file. The data and its proofs fit into a stream's
-/// window.
+/// The size of one request for part of a large file. It is just under 2 MiB, so that the data and
+/// the hashes that verify it fit into a stream's flow-control window.
 pub const SEGMENT_BYTES: u64 = 2_016 << 10;
 /// How long a transfer may go without progress. Its total duration is not limited.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);

@@ -140,6 +140,7 @@ pub fn measure_copy(dir: &Path, lengths: &[u64]) -> Result<Measurement, BenchErr
 /// Measures elapsed time and CPU time.
 struct Stopwatch {
     clock: Clock,
+    /// The CPU time that the process had used when the stopwatch started.
     cpu_seconds: f64,
 }
 

@@ -1,5 +1,6 @@
 //! Async wrappers for reading and writing store files in chunks during a transfer. The disk IO runs
-//! on the store's threads.
+//! on the store's threads. Open files are wrapped in `DropOn`, which also closes them on those
+//! threads.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -89,7 +90,8 @@ impl IncomingFile {
 
     /// Appends `chunk`, and waits until it is written.
     pub async fn write(&mut self, chunk: Vec<u8>) -> Result<(), DiskFailed> {
-        // Move the writer to an IO thread. The error is a placeholder until the writer returns.
+        // The IO thread needs to own the writer. Until the writer is put back below, `self.writer`
+        // holds a placeholder error.
         let writer = std::mem::replace(
             &mut self.writer,
             Err(ContentError::Absent {
@@ -110,7 +112,7 @@ impl IncomingFile {
         self.writer.as_ref().map(drop).map_err(|_| DiskFailed)
     }
 
-    /// Verifies and publishes the file.
+    /// Verifies the file against its digest, and makes it visible in the store.
     pub async fn publish(self) -> StoreResult {
         let IncomingFile { store, writer, .. } = self;
         let content_store = Arc::clone(store.contents());

@@ -94,7 +94,8 @@ async fn measure_rate(link: &Link) -> u64 {
     (bytes as f64 / start.elapsed().as_secs_f64()) as u64
 }
 
-/// Returns how many parallel connections a transfer rate calls for.
+/// Returns how many parallel connections a transfer rate calls for: one if the link is fast, plus
+/// one for every `CORE_BYTES_PER_S`.
 fn connections_for(bytes_per_s: u64) -> usize {
     usize::from(bytes_per_s >= FAST_BYTES_PER_S) + (bytes_per_s / CORE_BYTES_PER_S) as usize
 }
@@ -105,8 +106,8 @@ async fn serve_parallel(primary: &Link, link: Link, store: StoreHandle) {
         link: primary.add_parallel(link),
     };
     let mut server = Tasks::new();
-    // Serve with an empty pool, so that no files are pushed (sent unrequested) on this connection.
-    // Pushes use only the primary connection.
+    // Only the primary connection may push files (send them unrequested). The state for pushing is
+    // kept in the `ConnectionPool`, so passing an empty pool turns pushing off.
     server.spawn_on(
         &added.link.runtime(),
         "parallel server",

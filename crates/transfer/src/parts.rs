@@ -85,6 +85,8 @@ pub(super) fn fetch<'a>(
             // Acquire a download permit per attempt and release it for each pause, so that one
             // stalled peer does not hold up the others.
             let permit = store.threads().downloads.acquire().await;
+            // Only one process per host fetches a given file: the process that gets its claim. The
+            // other processes wait, and then copy the file locally.
             let pause = match store.look_up_on_host(HashTree { digest, bytes }).await {
                 HostLookup::Stored => return FetchResult::Stored,
                 HostLookup::Wait => POLL_INTERVAL,
@@ -204,8 +206,8 @@ pub(super) async fn fetch_missing(
     if segments::fetch_all(link, store, incoming).await? == FetchResult::Absent {
         return Ok(FetchResult::Absent);
     }
-    // Sync unless the sender is a master. A master keeps its copy, but other peers delete their
-    // copies after the acknowledgement.
+    // A peer other than a master deletes its copy once the file is acknowledged, so our copy must
+    // be synced to disk first. A master keeps its copy, which makes the sync unnecessary.
     if link.peer().role != Role::Master {
         let (content_store, complete_file) = (Arc::clone(store.contents()), Arc::clone(incoming));
         let sync = move || {
@@ -283,8 +285,9 @@ pub(super) async fn send(
         let open_result = store.open_parts(digest, ranges.clone()).await;
         match open_result.map_err(|error| log_read_error(&error))? {
             Some(PartsSource { reader, progress }) => {
-                // Keep the upload permit only for a complete file. A file that is still arriving is
-                // open anyway, and sending it may involve long waits for other peers.
+                // Upload permits limit the number of open files. A file that is still arriving
+                // gives its permit back, because that file is open anyway and sending it may
+                // involve long waits for other peers.
                 let permit = progress.is_none().then_some(permit);
                 break (reader, progress, permit);
             }

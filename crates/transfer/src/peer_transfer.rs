@@ -269,7 +269,8 @@ mod tests {
             // handshake.
             let link = dialled.await.expect("a handshake");
             let request = BulkRequest::Have(vec![Digest([1; 32])]);
-            // An answer overwrites the 9 with 0, which means that the store lacks the file.
+            // The answer is one byte, 0, because the store lacks the file. The arbitrary initial
+            // value 9 remains only if there is no answer.
             let mut byte = [9];
             let exchange = async {
                 let (_sending, mut answer) = send_request(&link, &request).await?;

@@ -5,9 +5,10 @@
 //! starts sending them at once, on one stream of the bulk connection, which saves a round trip. The
 //! receiver keeps pushed files in memory, and stores only those that its state machine requests.
 //!
-//! Pushes are numbered in sequence. A request for a file that was already pushed is answered with
-//! the push's number. If the receiver still lacks the file after that push has arrived, it repeats
-//! the request, and this time gets the file's contents.
+//! Pushes are numbered in sequence. If the receiver requests a file that was sent as push 7, the
+//! sender answers "see push 7" instead of sending the file twice. The receiver waits for push 7. If
+//! it has already evicted that file from memory, it repeats the request, and this time gets the
+//! file's contents.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -36,8 +37,8 @@ pub struct Pushes {
 
 #[derive(Debug, Default)]
 struct Outgoing {
-    /// Small files that were recently transferred on the connection. A pushed file maps to its push
-    /// number until the peer requests the file. All other files map to `None`.
+    /// Files that the peer is known to have or to be receiving, which are therefore not pushed
+    /// again. The value is the push number if the file was pushed and has not been requested yet.
     known: BTreeMap<Digest, Option<u64>>,
     known_by_age: VecDeque<Digest>,
     queue: VecDeque<FileRef>,
@@ -80,9 +81,9 @@ impl Pushes {
         }
     }
 
-    /// Records that the peer has these files, or is receiving them. Returns the push number of each
-    /// file that was pushed. Each number is returned only once, so that a repeated request gets the
-    /// file's contents.
+    /// Records that the peer has these files, or is receiving them. For each file that was pushed,
+    /// returns the push number and then forgets that number. A second request for the file
+    /// therefore finds `None`, and is answered with the contents.
     pub(super) fn record_transfers(&self, digests: &[Digest]) -> Vec<Option<u64>> {
         let mut outgoing = lock(&self.outgoing);
         let is_open = !outgoing.is_closed;
@@ -221,7 +222,7 @@ impl Outgoing {
     }
 
     fn take_pack(&mut self) -> Vec<Digest> {
-        // Keep packs small, so that sending starts sooner.
+        // Keep batches small, so that sending starts sooner.
         let count = self.queue.len().min(PACK_FILES / 8);
         let files: Vec<FileRef> = self.queue.drain(..count).collect();
         self.queued_bytes -= files
@@ -288,6 +289,7 @@ mod tests {
 
         assert_eq!(lock(&pushes.outgoing).take_pack(), [small.digest]);
         let requested = [small.digest, large.digest, small.digest];
+        // `small` was push 1, `large` was never pushed, and the second `small` gets no number.
         assert_eq!(pushes.record_transfers(&requested), [Some(1), None, None]);
     }
 

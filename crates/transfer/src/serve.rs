@@ -66,7 +66,8 @@ pub fn serve(
             );
         }
         if link.peer().role.may_submit() {
-            // A user may come back after a broken connection, unless an upload was rejected.
+            // Tell the master whether the user may reconnect to continue uploading. That is
+            // expected only if the connection broke unexpectedly and no upload was refused.
             let has_closed = matches!(link.closed().await, CloseReason::Closed(_));
             store.report(StoreEvent::SenderGone {
                 sender: uploader.number,
@@ -78,14 +79,15 @@ pub fn serve(
 
 /// Per-connection state for a user's uploads.
 struct Uploader {
+    /// Identifies this connection in the events that are reported to the master.
     number: u64,
-    /// Whether an input was rejected for lack of disk space.
+    /// Whether an upload was refused for lack of disk space.
     was_refused: AtomicBool,
 }
 
 impl Uploader {
     /// Waits briefly for the master to free enough disk space for an upload of `bytes`, and fails
-    /// otherwise. Does not wait if an earlier upload on this connection was already rejected.
+    /// otherwise. Does not wait if an earlier upload on this connection was already refused.
     async fn wait_for_free_space(
         &self,
         store: &StoreHandle,
@@ -193,8 +195,8 @@ impl RequestHandler {
         let role = link.peer().role;
         match request {
             BulkRequest::Get(digests) => {
-                // Give small files priority over large transfers on the connection. This fails only
-                // if the stream has ended.
+                // Send small files (priority 1) before large transfers (0 or lower). This fails
+                // only if the stream has ended.
                 sending.quic.set_priority(1).ok();
                 let credit = link
                     .is_distant()
@@ -322,8 +324,8 @@ impl RequestHandler {
         self.receive_ranges(file, offered).await
     }
 
-    /// Replies with the offset at which an upload continues, or with 0 if there is nothing to
-    /// resume.
+    /// Replies with the offset at which an upload continues, and receives the rest of the file.
+    /// Replies with 0 if there is nothing to resume.
     async fn resume_upload(
         &self,
         offered: FileRef,
@@ -391,8 +393,9 @@ impl RequestHandler {
         let mut first_unsent = 0;
         let numbers = pushes.record_transfers(digests);
         if numbers.iter().all(Option::is_some) {
-            // Send the push numbers first: they are only a few bytes, and the peer needs them to
-            // start using the pushed files.
+            // The whole answer consists of push numbers, so send it even before the pushes
+            // (priority 2). It is only a few bytes, and the peer needs it to start using the pushed
+            // files.
             sending.quic.set_priority(3).ok();
         }
         for (index, number) in numbers.into_iter().enumerate() {

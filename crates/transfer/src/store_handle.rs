@@ -4,8 +4,10 @@
 //! The store thread performs lookups, small writes and removals in request order. A lookup
 //! therefore never finds a file that an earlier request is about to remove.
 //!
-//! Large files are received and sent on other threads. This is safe because each fetch starts with
-//! a lookup on the store thread, and a file is removed only after it is complete.
+//! Large files are received and sent on other threads, but a removal still cannot hit a file that
+//! is arriving. A removal requested before the fetch has finished by then, because each fetch
+//! starts with a lookup on the store thread. A removal requested during the fetch is postponed by
+//! the fetch queue until the fetch has ended.
 
 mod jobs;
 
@@ -64,8 +66,8 @@ struct StoreEvents {
     missing: Mutex<BTreeMap<Digest, Vec<WaitingPeer>>>,
     /// Large files that have started to arrive.
     started: Mutex<BTreeSet<Digest>>,
-    /// Files that users have announced before submitting tasks, each with the number of the user's
-    /// connection.
+    /// Files that users have announced as inputs of the tasks that they are about to submit. Each
+    /// file is paired with the number of the user's connection.
     announced: Mutex<BTreeSet<(Digest, u64)>>,
     /// Events that are passed to the state machine unchanged.
     forwarded: Mutex<Vec<StoreEvent>>,
@@ -87,8 +89,8 @@ pub(super) enum HostLookup {
     Stored,
     /// Another process on this host is fetching the file.
     Wait,
-    /// The caller must fetch the file. While it holds the claim, if any, other workers on the host
-    /// wait instead of fetching the file too.
+    /// The caller must fetch the file. The claim, if any, is a lock that makes other workers on the
+    /// host wait instead of fetching the file too.
     Fetch(Option<DropOn<FetchClaim>>),
 }
 

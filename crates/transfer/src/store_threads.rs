@@ -1,7 +1,7 @@
 //! The thread pool for transfers' disk IO, and the limits on concurrent transfers.
 //!
-//! Neither the pool size nor the limits grow with the number of peers. When hundreds of results are
-//! ready at once, most of them wait on their workers.
+//! Neither the pool size nor the limits grow with the number of peers. If hundreds of workers have
+//! results at once, most of the files stay on the workers until their turn comes.
 
 use std::io;
 use std::path::Path;

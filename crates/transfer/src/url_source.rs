@@ -232,8 +232,9 @@ impl Download<'_> {
 
     /// Downloads the consecutive missing groups in `gap` with one `curl` process.
     ///
-    /// The proofs are requested in sections. They are interleaved with the downloaded bytes,
-    /// because the verifying writer expects the same format that a peer would send.
+    /// The writer that verifies the data expects the format that a peer sends, in which hashes and
+    /// data alternate. This function builds that format from the master's proofs and the output of
+    /// `curl`, for one section of up to `PROOF_GROUPS_MAX` groups at a time.
     async fn download_range(&mut self, gap: Range<u64>) -> Result<(), DownloadError> {
         let tree = self.incoming.partial().tree();
         let mut process = None;

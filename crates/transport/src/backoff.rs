@@ -54,6 +54,6 @@ impl Backoff {
 
 /// The initial delay, long enough for a process to restart.
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
-/// The maximum delay, chosen so that children reconnect within two seconds of their parent's
-/// return.
+/// The maximum delay, chosen so that a process reconnects within two seconds after its peer is
+/// back.
 pub const BACKOFF_MAX: Duration = Duration::from_secs(2);

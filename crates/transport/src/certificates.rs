@@ -1,9 +1,10 @@
-//! Requests certificates from the federation's authority. A request is authenticated by an
-//! invitation, by the local host's credentials, or by the certificate that is being renewed.
+//! Requests certificates from the certificate authority of a federation (a set of Muster processes
+//! that trust each other). A request is authenticated by an invitation token, by the local host's
+//! credentials, or by the certificate that is being renewed.
 //!
-//! Each foreman stores one set of shared credentials for the workers of its site. If the authority
-//! is unreachable, the foreman may answer a worker's request with these credentials, in a `Reserve`
-//! reply.
+//! Each foreman keeps one set of credentials in reserve, which all workers of its site can share.
+//! If the authority is unreachable, the foreman may answer a worker's request with these shared
+//! credentials, in a `Reserve` reply.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -42,8 +43,9 @@ pub async fn join(
     applicant.accept(leaf, trusted)
 }
 
-/// Redeems a pool worker's one-time token at the foreman, and returns the worker's credentials as
-/// PEM. Retries for up to `time_limit` if there is no answer.
+/// Exchanges a one-time token for worker credentials in PEM format. A foreman gives such tokens to
+/// the workers that it starts, for example as batch jobs. Retries for up to `time_limit` if there
+/// is no answer.
 ///
 /// # Errors
 /// Fails if no process answers, or the token is used, expired or unknown.
@@ -196,7 +198,8 @@ enum Answer {
     Reserve(Credentials),
 }
 
-/// Tries `addresses` until a process sends a reply other than `NoAuthority`.
+/// Sends `request` to `addresses` until it finds a process that can reach the authority or has
+/// shared credentials.
 fn request_certificate<'a>(
     applicant: &'a Applicant,
     addresses: &'a [SocketAddr],

@@ -1,8 +1,9 @@
 //! Connections between processes: QUIC with mutual TLS 1.3, which cannot be turned off.
 //!
-//! A child dials with [`dial()`], and its parent listens with [`listen()`]. Each accepts only
-//! certificates of its own federation. After the handshake each side checks the other's role. A
-//! peer with the wrong role is logged and disconnected with a [`CloseCode`].
+//! A child (such as a worker) dials with [`dial()`], and its parent (such as a foreman) listens
+//! with [`listen()`]. Each accepts only members of its own federation, that is, peers with the same
+//! certificate authority. After the handshake each side checks the other's role. A peer with the
+//! wrong role is logged and disconnected with a [`CloseCode`].
 //!
 //! A parent and child have two kinds of connection, distinguished by their ALPN names. The
 //! *control* connection has one stream of frames, opened by the dialer. The *bulk* connection has

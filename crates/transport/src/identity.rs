@@ -89,8 +89,9 @@ impl Authority {
             let _lock = key_files::lock(dir)?;
             Authority::finish_replacement(dir)?;
         }
-        // Check for the certificate before reading the key. The key file is always written first,
-        // so a certificate without a key file means that the key was lost.
+        // The key file is always written before the certificate, so a certificate without a key
+        // means that the key was lost. Read the files in the opposite order. Otherwise another
+        // process could create both between the two reads, and the key would seem to be lost.
         let has_certificate = key_files::read(&dir.join(CERTIFICATE_FILE))?.is_some();
         if let Some(text) = key_files::read(&key_path)? {
             return Authority::open_existing(dir, &text);
@@ -148,7 +149,7 @@ impl Authority {
         Authority::open_existing(dir, &text)
     }
 
-    /// Creates an authority that is never written to disk, for an embedded federation. It ends with the process.
+    /// Creates an authority that is never written to disk, and therefore ends with the process.
     ///
     /// # Errors
     /// Fails if the system provides no random numbers.
@@ -277,8 +278,8 @@ impl Authority {
         let certificate_path = dir.join(CERTIFICATE_FILE);
         match key_files::read(&certificate_path)? {
             Some(text) if text == authority.certificate_pem => {}
-            // The certificate file is stale, because another process wrote it during a key
-            // rotation.
+            // The files differ, but the key has been rotated (the trust list has `successors`).
+            // Another process wrote the old certificate during the rotation, so replace it.
             Some(_)
                 if authority
                     .trusted

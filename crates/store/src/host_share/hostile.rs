@@ -7,7 +7,8 @@
 //!
 //! The tests plant malicious entries among the registrations, in other stores, and in place of
 //! claim files. The links point into an unrelated directory, called the protected tree, which must
-//! stay unchanged. `crates/testkit/hostile-cases.md` lists the cases.
+//! stay unchanged. That directory contains the file `precious` and the FIFO `pipe`.
+//! `crates/testkit/hostile-cases.md` lists the cases.
 
 use std::os::unix::fs::{PermissionsExt, symlink};
 

@@ -1,8 +1,9 @@
 //! Journal compaction: writes a new set of segment files (a generation) that replaces all earlier
 //! segments.
 //!
-//! The new segments are complete and durable before the manifest names them, and the old ones are
-//! removed only when that manifest is durable. A complete journal therefore exists at every moment.
+//! The manifest is the file that says which generation is current. It switches to the new segments
+//! only when they are durable, and the old segments are removed only when that switch is durable. A
+//! crash at any moment therefore leaves a complete journal.
 //!
 //! [`Journal::rewrite`] compacts synchronously. A [`Compaction`] reads and writes in another thread
 //! while the journal stays in use.
@@ -221,8 +222,8 @@ impl NewGeneration {
 
     /// Appends the frame of the next record to `buffer`.
     fn encode(&mut self, buffer: &mut Vec<u8>, salt: u32, record: &[u8]) {
-        // Mark all earlier records as durable in this frame, because the whole generation is synced
-        // before any reader can see it.
+        // Each frame also stores the number of the last durable record. Here that is always the
+        // previous record, because the whole generation is synced before any reader can see it.
         encode_frame(buffer, salt, self.next, Lsn(self.next.0 - 1), record);
         self.next.0 += 1;
         self.bytes += (FRAME_HEADER_BYTES + record.len()) as u64;

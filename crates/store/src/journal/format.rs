@@ -20,8 +20,8 @@ pub(super) struct FileHeader {
     /// In a segment, the segment's number, counted from 1. In the manifest, the last segment's
     /// number.
     pub(super) number: u64,
-    /// In a segment, the first record. In the manifest, the last record that was durable when the
-    /// manifest was written.
+    /// A record number (log sequence number, LSN). A segment stores the number of its first record.
+    /// The manifest stores the number of the last record that was durable when it was written.
     pub(super) lsn: Lsn,
 }
 
@@ -68,6 +68,7 @@ impl FileHeader {
         let mut padded = [0; FILE_HEADER_BYTES];
         let available = bytes.len().min(FILE_HEADER_BYTES);
         padded[..available].copy_from_slice(&bytes[..available]);
+        // The last 4 bytes of the header hold the checksum of the first 40.
         let wanted = u32::from_le_bytes(read_array(&padded, 40));
         let found = crc32fast::hash(&padded[..40]);
         if found != wanted || available < FILE_HEADER_BYTES || version < VERSION {
@@ -265,6 +266,7 @@ mod tests {
             number: 6,
             lsn: Lsn(7),
         };
+        // Magic, version 1, padding, salt, generation 5, segment 6, first record 7.
         let golden = "MUSTERJ\n\u{1}\0\0\0\u{1}\u{2}\u{3}\u{4}\u{5}\0\0\0\0\0\0\0\u{6}\0\0\0\0\0\0\0\u{7}\0\0\0\0\0\0\0";
         let bytes = header.encode(FileKind::Segment);
         assert_eq!(
@@ -279,6 +281,7 @@ mod tests {
 
         let mut frame = Vec::new();
         encode_frame(&mut frame, 0x0403_0201, Lsn(9), Lsn(8), b"hi");
+        // Length 2, the salt in place of the checksum, record 9, last durable record 8, payload.
         let salted_frame = b"\x02\0\0\0\x01\x02\x03\x04\x09\0\0\0\0\0\0\0\x08\0\0\0\0\0\0\0hi";
         assert_eq!(
             frame[4..8],

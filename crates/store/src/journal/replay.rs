@@ -85,6 +85,7 @@ impl Iterator for Records {
 /// A cursor that reads a journal from its first record.
 pub(super) struct Replay {
     dir: PathBuf,
+    /// The contents of the manifest, the file that says which segments are valid.
     pub(super) manifest: FileHeader,
     /// The segment being read.
     pub(super) segment: SegmentReader,
@@ -96,8 +97,8 @@ pub(super) struct Replay {
     /// The offset in the current segment at which the latest batch (the records of one commit)
     /// starts.
     pub(super) batch_offset: u64,
-    /// Each frame names the last record that was durable when the frame was written. This is that
-    /// number from the last frame read. A change marks the start of a new batch.
+    /// The last record that was durable when the latest batch was written. Every frame of a batch
+    /// stores this same number, so a frame with a different number starts a new batch.
     batch_durable_lsn: Option<Lsn>,
     records: u64,
     bytes: u64,
@@ -170,7 +171,10 @@ impl Replay {
     fn check_end(&mut self, checksums: Checksums) -> Result<(), JournalError> {
         let at = self.segment.at;
         let tail_state = self.segment.examine_tail(self.next_lsn)?;
-        // A later segment or the manifest may prove that more records were committed.
+        // Find out whether records are missing here. For example, if reading stopped after record 7
+        // but the next segment starts with record 10, then records 8 and 9 were committed, and
+        // `acknowledged_end` is 10. In the last segment, the manifest's last durable record serves
+        // as the evidence.
         let acknowledged_end = match &self.next_segment {
             Some(next_segment) => Some(next_segment.header.lsn),
             None if self.manifest.lsn >= self.next_lsn => Some(Lsn(self.manifest.lsn.0 + 1)),

@@ -8,9 +8,10 @@
 //! If an intact frame belongs to a later batch, the bad frame was already acknowledged, so the file
 //! is corrupt.
 //!
-//! An intact frame of the same batch can result from a crash, which may preserve any subset of the
-//! last write's sectors. The lost sectors read as zeros. The write was therefore torn if a zeroed
-//! sector lies between the two frames. Otherwise the file is corrupt.
+//! If the intact frames belong to the same batch, a crash may be the cause, because a disk can
+//! store the later sectors of a write and lose the earlier sectors. Lost sectors read as zeros. The
+//! write therefore counts as torn if there is a zeroed sector between the bad frame and the next
+//! intact frame, and as corrupt otherwise.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read};
@@ -64,7 +65,8 @@ pub(super) enum TailState {
 }
 
 impl SegmentReader {
-    /// Opens segment `number` and checks that it matches `manifest`.
+    /// Opens segment `number` and checks that it matches `manifest`, the header of the file that
+    /// says which segments are valid.
     pub(super) fn open(
         dir: &Path,
         manifest: FileHeader,
@@ -143,7 +145,8 @@ impl SegmentReader {
             return Ok(TailState::Corrupt);
         }
         loop {
-            // This frame shows whether the bad record was already durable, so cannot be torn.
+            // If the bad record was already durable when this frame was written, it was once
+            // complete on disk and has been damaged since.
             if frame.durable >= expected_lsn {
                 return Ok(TailState::Corrupt);
             }

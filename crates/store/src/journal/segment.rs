@@ -1,5 +1,5 @@
 //! Writes a journal's segment files, which hold the records, and the manifest that names the valid
-//! segments.
+//! segments. Each compaction writes a new set of segments, called a generation.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -45,8 +45,9 @@ impl SegmentWriter {
     /// Reopens the last segment of `replay`, truncates it after the last complete record, and syncs
     /// it.
     ///
-    /// The last batch is written again, because its fsync may have failed before the restart. After
-    /// a failed fsync, the kernel marks pages as clean although they never reached the disk.
+    /// The records of the last commit are written again, because their fsync may have failed before
+    /// the restart. Syncing alone would not help: after a failed fsync, the kernel marks the pages
+    /// as clean although they never reached the disk.
     pub(super) fn resume(replay: &Replay, segment_bytes: u64) -> io::Result<Self> {
         let SegmentReader {
             path,

@@ -83,6 +83,8 @@ fn assert_journal_replaces_symlinks(case: &str) {
     let protected = ProtectedTree::create(&dir.path().join("protected"));
     let [reference_dir, state] = ["model", "state"].map(|name| dir.path().join(name));
     fs::create_dir(&state).unwrap();
+    // Create a reference journal to learn the file names. For each file NAME, plant a link at
+    // `NAME.tmp` that points to the protected file `precious`.
     drop(Journal::open(&reference_dir, Limits::default(), |_, _| {}).unwrap());
     let mut link_count = 0;
     for entry in fs::read_dir(&reference_dir).unwrap() {

@@ -98,6 +98,8 @@ impl UdpProxy {
         seed: u64,
         conditions: NetworkConditions,
     ) -> io::Result<UdpProxy> {
+        // Endpoints treat `SIMULATED_HOST` as a remote host, so they do not send it the large
+        // packets that they use on loopback.
         let host = conditions
             .mtu
             .map_or(Ipv4Addr::LOCALHOST, |_| SIMULATED_HOST);
@@ -252,6 +254,7 @@ impl ProxyThread {
             .collect();
         let limit = Timespec {
             tv_sec: 0,
+            // A `Span` counts microseconds.
             tv_nsec: (timeout.0 * 1_000) as i64,
         };
         // `poll` fails only when interrupted, and the caller's loop retries at once.
@@ -364,7 +367,7 @@ fn socket(host: Ipv4Addr) -> io::Result<UdpSocket> {
 const BUFFER_BYTES: usize = 4 << 20;
 /// The combined size of the IPv4 and UDP headers.
 const HEADER_BYTES: usize = 28;
-/// The interval at which an idle proxy checks whether it has to stop.
+/// The interval (20 ms) at which an idle proxy checks whether it has to stop.
 const POLL_INTERVAL: Span = Span(20_000);
 /// The maximum number of datagrams to read from one socket before moving on to the next.
 const BURST: usize = 64;

@@ -1,5 +1,5 @@
-//! Requests the missing parts of a large file in segments. A segment is a set of 16 KiB groups that
-//! is fetched over one stream.
+//! Requests the missing parts of a large file in segments. The file is divided into 16 KiB blocks
+//! called groups, and a segment is the set of groups that one stream fetches.
 //!
 //! Segments are requested in order. Over TCP, each transfer thread handles one long segment at a
 //! time. Over QUIC, as many segments are in flight as fit into the connection's window. Each
@@ -107,6 +107,7 @@ async fn fetch_segments(
         if let Ok(Some(outcome)) = timeout(REFILL_INTERVAL, finished_segments.recv()).await {
             in_flight -= 1;
             if outcome != Ok(SegmentOutcome::Received) {
+                // Request no more segments, and only wait for those in flight.
                 missing.clear();
                 result = result.and(outcome);
             }
@@ -233,10 +234,11 @@ impl Segment {
             // Write the chunk even if the read failed, because the bytes that did arrive are
             // usable.
             let write = self.destination.write(writer, chunk);
-            // Read and decrypt the next chunk during the write. The read must be cancelled if the
-            // write fails or completes the segment, and `try_join` stops early only on `Err`. The
-            // write future therefore returns `Err(Err(error))` after a failure, and
-            // `Err(Ok(Received))` after the last chunk. The inner value is this function's result.
+            // Read and decrypt the next chunk while this chunk is being written.
+            //
+            // If the write fails or completes the segment, this function must return without
+            // waiting for the read. `try_join` stops early only on `Err`, so the write future uses
+            // `Err(result)` to mean "return `result` now", even if `result` is a success.
             let write_done = Notify::new();
             let written = async {
                 let open_writer = write.await;

@@ -83,8 +83,8 @@ struct Pack {
     answer: oneshot::Sender<Vec<StoreResult>>,
 }
 
-/// Returns whether the store has a file. A missing file is marked as expected, because a client on
-/// the same host may write it directly into the store's directory.
+/// Returns whether the store has a file. If not, tells the store to look for the file on disk in
+/// future, because a client on the same host may now write it directly into the store's directory.
 fn contains_or_mark_expected(store: &ContentStore, digest: Digest) -> bool {
     let is_stored = store.may_have(digest) && store.has_intact(digest);
     if !is_stored {
@@ -99,6 +99,8 @@ fn find_local(store: &ContentStore, peer_store: Option<&PeerStore>, wanted: Hash
         // which only the peer itself can read.
         return store.may_have(wanted.digest) && store.has_intact(wanted.digest);
     }
+    // Files up to `SMALL_BYTES` (1 MiB) are copied from the peer's store here. Larger files are
+    // looked up by `parts`, on other threads.
     store.has_intact(wanted.digest)
         || wanted.bytes <= SMALL_BYTES
             && peer_store
@@ -128,7 +130,8 @@ fn remove(store: &ContentStore, digest: Digest) {
 fn store_packs(store: &ContentStore, disk: &Disk, mut packs: Vec<Pack>) {
     let counts = Vec::from_iter(packs.iter().map(|pack| pack.files.len()));
     let files = Vec::from_iter(packs.iter_mut().flat_map(|pack| pack.files.drain(..)));
-    // Write consecutive small files together, and each larger file on its own.
+    // Write consecutive files of up to `SMALL_FILE_BYTES_MAX` together, and each larger file on its
+    // own.
     let groups = files.chunk_by(|(_, current), (_, next)| {
         current.len().max(next.len()) as u64 <= SMALL_FILE_BYTES_MAX
     });

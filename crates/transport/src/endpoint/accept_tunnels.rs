@@ -155,11 +155,13 @@ impl Tunnel {
             return;
         };
         let accepted = self.context.handshake(incoming, Carrier::Tcp).await;
+        // A tunnel carries one QUIC connection, so accept no others.
         endpoint.set_server_config(None);
         drop(permit);
         match accepted {
             // If the listener is gone, the send fails and dropping the link closes it.
             Some(HandshakeOutcome::Link(link)) => drop(self.context.links.send(link).await),
+            // The peer only wants to request a certificate.
             Some(HandshakeOutcome::Applicant(connection)) => {
                 self.context.serve_certificate_request(connection).await
             }

@@ -18,8 +18,11 @@ use super::{CloseReason, Link, LinkKind};
 use crate::identity::Credentials;
 use crate::tasks::Tasks;
 
-/// Sends `request` to each of `addresses` at short intervals, without waiting for slow peers.
-/// Returns the first reply other than `NoAuthority`, or `NoAuthority` if that is the only reply.
+/// Sends `request` to each of `addresses` at short intervals, without waiting for slow peers, and
+/// returns the first reply.
+///
+/// The exception is `NoAuthority`, which means that the peer cannot reach the certificate
+/// authority. Another peer may do better, so this reply is returned only if no other reply arrives.
 ///
 /// # Errors
 /// Fails if no process answers.
@@ -29,6 +32,7 @@ pub(crate) async fn ask_any(
     request: &CertificateRequest,
 ) -> Result<CertificateReply, String> {
     let mut untried: Vec<SocketAddr> = Vec::new();
+    // Remove duplicates, keeping the order.
     for address in addresses {
         untried.extend((!untried.contains(address)).then_some(*address));
     }

@@ -188,7 +188,8 @@ impl CertificateService {
             .unwrap_or(CertificateReply::Refused(CertificateRefusal::NoAuthority))
     }
 
-    /// Answers a request signed with a pool worker's one-time token.
+    /// Answers a request signed with a one-time token, which a foreman gives to each worker that it
+    /// starts. Returns `None` for any other request.
     async fn redeem_token(
         &self,
         connection: &Connection,
@@ -256,7 +257,8 @@ const TRUST_LISTS_MAX: usize = 4;
 const REQUEST_BYTES_MAX: usize = 16 << 10;
 /// The timeout for receiving a request, and for sending its reply.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
-/// The timeout for sending a refusal.
+/// The timeout for sending a refusal, and the time allowed for delivering the reply to a trust
+/// query.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout for a forwarded request, shorter than the requester's own timeout.
 const FORWARD_TIMEOUT: Duration = REQUEST_TIMEOUT.saturating_sub(Duration::from_secs(1));

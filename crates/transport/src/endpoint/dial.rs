@@ -123,8 +123,9 @@ pub(crate) struct DialTimeouts {
 /// Dials like [`dial`], with custom timeouts. Once the peer has begun to answer, the full handshake
 /// timeout applies, because redialling would only add load to a busy peer.
 ///
-/// The peer's certificate may come from a newer authority than this process knows. In that case,
-/// this process renews its own certificate and dials again.
+/// If the certificate authority's key was replaced, this process may not yet trust the peer's
+/// certificate. It then renews its own certificate, because the reply includes the current list of
+/// authorities, and dials again.
 pub(crate) async fn dial_within(
     address: SocketAddr,
     credentials: &Credentials,
@@ -198,7 +199,8 @@ pub(super) async fn dial_once(
             UDP_PROBE_TIME + started_at.elapsed(),
             Box::pin(answers_by_udp(address, credentials)),
         );
-        // Abandon the tunnel if UDP works. Skip the probe if the peer is known to need TCP.
+        // If UDP works, abandon the tunnel by reporting that TCP got no answer. A delay of
+        // `KNOWN_TCP_DELAY` means that the peer is known to need TCP, so the probe is skipped.
         if before_tcp != Some(KNOWN_TCP_DELAY) && probe.await == Ok(true) {
             return Err(DialError::NoAnswer { address });
         }
@@ -381,7 +383,8 @@ impl Target<'_> {
         } = *self;
         let mut config = ClientConfig::new(tls::client(credentials, kind)?);
         let (role, streams) = (credentials.peer().role, tuning::streams_from_listener(kind));
-        // Auxiliary links carry files or certificates, or connect a client to the catalog.
+        // Auxiliary links carry files or certificates, or connect a client to the catalog. A daemon
+        // gives them the `Quiet` profile, which sends keep-alives less often.
         let is_auxiliary = matches!(kind, LinkKind::Bulk | LinkKind::Certificates)
             || expected_roles == [Role::Catalog] && role != Role::Catalog;
         let profile = match thread {

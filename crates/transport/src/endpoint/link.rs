@@ -32,8 +32,9 @@ pub struct Link {
     kind: LinkKind,
     carrier: Carrier,
     rate_limiter: Arc<RateLimiter>,
-    /// The digest of the peer's own key. If a host key was used to request the peer's certificate,
-    /// the digest of that key follows.
+    /// One or two key digests. The first is the peer process's own key. A host that has joined the
+    /// federation has a host key, with which its processes request their certificates. If the peer
+    /// did so, the second digest is that host key.
     pub(super) keys: Arc<[Digest]>,
     /// The certificate that the peer presented.
     certificate: Arc<CertificateDer<'static>>,
@@ -108,7 +109,7 @@ impl Link {
         Link { peer, ..self }
     }
 
-    /// Returns the key that identifies the peer's federation member: the host's key if there is
+    /// Returns the key under which the peer is known to the federation: the host's key if there is
     /// one, and otherwise the peer's own key.
     pub fn member_key(&self) -> Option<Digest> {
         self.keys.last().copied()
@@ -265,7 +266,8 @@ impl Link {
                 sent: stats.udp_tx.datagrams,
             };
         }
-        // Shrinking and restoring the window triggers an update that the peer must acknowledge.
+        // Ping the peer. Shrinking and restoring the receive window makes QUIC send a window
+        // update, which the peer must acknowledge.
         for bytes in [tuning::WINDOW_BYTES - 1, tuning::WINDOW_BYTES] {
             self.connection.set_receive_window(VarInt::from_u32(bytes));
         }

@@ -59,8 +59,8 @@ pub fn listen(
         config.transport_config(Arc::new(transport));
         Arc::new(config)
     };
-    // Limits are raised for bulk peers after the handshake. Until then, the limits for control
-    // connections apply.
+    // The kind of a connection is known only after its handshake. Start with the low stream limits
+    // of a control connection; `handshake` raises them for a file transfer connection.
     let (role, streams) = (
         credentials.peer().role,
         tuning::streams_from_dialer(LinkKind::Control),
@@ -164,7 +164,8 @@ impl Drop for Listener {
 /// The state shared by all handshake tasks.
 pub(super) struct HandshakeContext {
     pub(super) default_config: Arc<ServerConfig>,
-    /// Server configurations, indexed by `Route` and `Profile`.
+    /// One server configuration for each `Route` (loopback or not) and each `Profile` (the QUIC
+    /// settings that the dialer asks for), indexed in that order.
     configs: [[Arc<ServerConfig>; 3]; 2],
     policy: PeerPolicy,
     pub(super) links: mpsc::Sender<Link>,
@@ -240,6 +241,8 @@ impl HandshakeContext {
         carrier: Carrier,
     ) -> Option<HandshakeOutcome> {
         let remote = incoming.remote_address();
+        // The dialer encodes the profile in the connection ID, which is readable before the
+        // handshake.
         let profile = Profile::from_connection_id(&incoming.orig_dst_cid());
         let thread = (profile == Profile::Parallel).then(next_runtime);
         let config = &self.configs[Route::to(remote) as usize][profile as usize];
@@ -258,9 +261,13 @@ impl HandshakeContext {
                 connection.set_max_concurrent_bi_streams(limits.bidirectional);
                 connection.set_max_concurrent_uni_streams(limits.unidirectional);
                 let link = Link::new(connection, admitted, carrier, thread, None);
-                // Record the address from which a federation member (a host or a person) last
-                // connected. Skip commands of the federation's owner, because each command has a
-                // new key. Also skip workers, because they do not run on the member's host.
+                // Record the address from which each host or person that has joined the federation
+                // last connected. A host is recognised by its host key, and a person by the site
+                // name `PEOPLE`.
+                //
+                // Commands of the federation's owner are not recorded, because each command has a
+                // new key. Workers are not recorded, because they run elsewhere than the host whose
+                // key they carry.
                 let is_member = link.host_key().is_some() || link.peer().site == PEOPLE;
                 if let Some(key) = link
                     .member_key()

@@ -25,9 +25,10 @@ impl LinkRate {
 
     /// Schedules `bytes` after all previously scheduled bytes, and returns when they may be sent.
     ///
-    /// `free_at` is when all bytes scheduled so far will have been sent. Concurrent transfers
-    /// therefore alternate chunk by chunk, and an idle link accumulates at most [`BURST`] of
-    /// credit.
+    /// `free_at` is when all bytes scheduled so far will have been sent. For example, at 1 MiB/s, a
+    /// chunk of 64 KiB moves `free_at` 62.5 ms later, and may be sent [`BURST`] before that time.
+    /// Concurrent transfers take turns, because each schedules one chunk at a time. Idle time is
+    /// not saved up.
     fn schedule(self, free_at: &mut Instant, now: Instant, bytes: usize) -> Instant {
         let duration = Duration::from_secs_f64(bytes as f64 / self.0.get() as f64);
         *free_at = (*free_at).max(now) + duration;
@@ -42,8 +43,9 @@ pub struct RateLimiter(Option<Directions>);
 #[derive(Debug)]
 struct Directions {
     rate: LinkRate,
-    /// When all outgoing bytes scheduled so far will have been sent. `incoming` works the same way.
+    /// When all outgoing bytes scheduled so far will have been sent.
     outgoing: Mutex<Instant>,
+    /// When all incoming bytes scheduled so far will have been received.
     incoming: Mutex<Instant>,
 }
 
@@ -158,6 +160,7 @@ mod tests {
             RateLimiter::new(LinkRate::new(rate).expect("the rate is valid")).chunk_bytes(1 << 20)
         };
         assert_eq!(chunk_bytes(LinkRate::MIN), CHUNK_BYTES_MIN);
+        // 10 MiB/s, divided into 50 chunks per second.
         assert_eq!(chunk_bytes(10 << 20), 209_715);
         assert_eq!(chunk_bytes(1 << 40), CHUNK_BYTES_MAX);
         assert_eq!(RateLimiter::default().chunk_bytes(1 << 20), 1 << 20);

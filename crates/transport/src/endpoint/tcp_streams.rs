@@ -172,6 +172,7 @@ impl Link {
             stream.flush().await?;
             stream.read_exact(&mut greeting).await
         };
+        // Scale the time limit with the time that the TLS handshake took.
         timeout(tls_timeout / 4 + 4 * started_at.elapsed(), greet).await??;
         Ok(stream)
     }
@@ -388,6 +389,8 @@ mod tests {
         .unwrap();
         let listener_link = listener.accept().await.unwrap();
 
+        // The listener expects token 1 from `worker`. Try a wrong key, a wrong token, and then the
+        // right pair.
         for (credentials, token, is_accepted) in
             [(&other, 1, false), (&worker, 2, false), (&worker, 1, true)]
         {

@@ -213,8 +213,9 @@ enum ServerVerifier {
     /// Accepts any authority. The server must send its authority's certificate along with its own,
     /// and the two must match.
     ///
-    /// Only certificate requests use this mode. Replies are signed by the authority that the
-    /// applicant expects, so an impostor could only withhold them.
+    /// Only certificate requests use this mode. An impostor can complete the handshake, but cannot
+    /// issue a certificate, because the applicant checks the reply against the authority that it
+    /// expects.
     PresentedAuthority,
 }
 

@@ -61,8 +61,8 @@ async fn exchange_with(credentials: Credentials, address: SocketAddr) {
         else {
             return;
         };
-        // A foreman polls rarely, because the list also arrives over its links. The foreman's
-        // queries only confirm that it has the list.
+        // A foreman polls rarely, because it also receives the list over its regular links. Its
+        // queries only tell the peer which list it has.
         let is_foreman = credentials.peer().role == Role::Foreman;
         let mut next_poll = Instant::now() + if is_foreman { LONG_INTERVAL } else { INTERVAL };
         if let Ok(link) = connect(address, &anonymous).await {
@@ -85,8 +85,8 @@ async fn exchange_with(credentials: Credentials, address: SocketAddr) {
     }
 }
 
-/// Sends the trust list to the process at `address`. Returns that process's identity and member
-/// key, or `None` if the process does not confirm receipt.
+/// Sends the trust list to the process at `address`. Returns that process's identity and its host's
+/// key (or else its own key), or `None` if the process does not confirm receipt.
 pub async fn push_trust_list(
     credentials: &Credentials,
     address: SocketAddr,
@@ -136,7 +136,9 @@ pub(super) async fn answer_query(
     let (trusted, certificate) = (credentials.trusted(), query.certificate.into());
     let on_disk = Arc::clone(trusted);
     key_files::run_briefly(move || on_disk.reread()).await;
-    // Believe the query's certificate only if the peer used the same key in the handshake.
+    // The handshake was anonymous, so the peer's real certificate comes in the query. The peer
+    // counts as a member of the federation only if that certificate is valid, and the peer has
+    // proved that it owns the key by using it in the handshake.
     let has_key = peer_chain(connection)
         .first()
         .is_some_and(|presented| keys_of(presented).first() == keys_of(&certificate).first());
@@ -145,10 +147,12 @@ pub(super) async fn answer_query(
         .filter(|_| has_key);
     let number = trusted.number();
     if let Some((_, keys)) = &member {
-        // `keys` holds the peer's own key, and then its host's key if that host joined by
-        // invitation. A single key and an `authority_port` therefore identify the authority's host.
-        // Remember its address, so that certificate requests reach the authority even after it has
-        // moved.
+        // `keys[0]` is the peer's own key. `keys[1]` is its host's key, which exists only if the
+        // host joined by invitation.
+        //
+        // A peer that has no host key and sends an `authority_port` runs on the authority's own
+        // host. Remember its address, so that certificate requests reach the authority even after
+        // it has moved.
         if let (Some(port), 1) = (query.authority_port, keys.len()) {
             credentials.add_parent(SocketAddr::new(
                 connection.remote_address().ip().to_canonical(),

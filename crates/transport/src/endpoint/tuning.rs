@@ -28,12 +28,14 @@ pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// peer counts towards the limit for at most [`HANDSHAKE_TIMEOUT`].
 pub(super) const HANDSHAKES_MAX: usize = 1_024;
 
-/// How long a peer may be silent before it counts as lost. The timeout starts at the first
-/// unanswered keep-alive. Together with `limits::WORKER_GRACE`, a silent worker's tasks are leased
-/// again after 18 to 20 s.
+/// How long a peer may be silent before it counts as lost.
+///
+/// The timeout starts at the first unanswered keep-alive, up to 2 s after a worker falls silent.
+/// The parent then waits another `limits::WORKER_GRACE` for the worker to return. In total, the
+/// worker's tasks are reassigned after 18 to 20 s.
 const IDLE_TIMEOUT_MS: u32 = 12_000;
-/// The number of keep-alives per idle timeout. A restarted parent answers the first keep-alive with
-/// a stateless reset, so its children reconnect within two seconds.
+/// The number of keep-alives per idle timeout, which gives one every 2 s. A restarted process
+/// answers the first keep-alive with a stateless reset, so its peers reconnect within that time.
 const KEEP_ALIVES: u32 = 6;
 /// Keep-alive interval for user commands. It is short so that a command quickly notices a restarted
 /// master while the user waits.
@@ -146,7 +148,7 @@ pub(super) struct StreamLimits {
     pub(super) unidirectional: VarInt,
 }
 
-/// Returns how many streams a dialer may open.
+/// Returns how many bidirectional and unidirectional streams a dialer may open.
 pub(super) fn streams_from_dialer(kind: LinkKind) -> StreamLimits {
     match kind {
         LinkKind::Control | LinkKind::Certificates => streams(1, 0),
@@ -236,7 +238,8 @@ fn parallel_transport(role: Role, route: Route, streams: StreamLimits) -> Transp
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Profile {
     Usual,
-    /// A daemon's connection that carries no leases, so that fewer keep-alives suffice.
+    /// Sends fewer keep-alives. Daemons use this for connections on which no task's lease depends,
+    /// such as file transfers.
     Quiet,
     Parallel,
 }
@@ -247,6 +250,7 @@ impl Profile {
     pub(super) fn from_connection_id(id: &ConnectionId) -> Profile {
         Profile::ALL
             .into_iter()
+            // Search backwards, because the empty prefix of `Usual` matches every ID.
             .rfind(|profile| id.starts_with(profile.prefix()))
             .unwrap_or(Profile::Usual)
     }
@@ -267,7 +271,7 @@ impl Profile {
             Profile::Usual => transport(role, route, streams),
             Profile::Quiet => {
                 let mut config = transport(role, route, streams);
-                // This is three quarters of the idle timeout.
+                // A usual interval is 1/6 of the idle timeout, so this is 3/4 of the timeout.
                 config.keep_alive_interval(Some(keep_alive_interval() * 9 / 2));
                 config
             }

@@ -14,8 +14,9 @@ const FIRST_TCP_DELAY: Duration = Duration::from_millis(200);
 /// plus the time that the tunnel took to open.
 pub(super) const UDP_PROBE_TIME: Duration = Duration::from_millis(100);
 /// Number of failed attempts before TCP is tried for an address that has answered over UDP before.
-/// At first a restart is more likely than a new firewall, and trying TCP would make thousands of
-/// workers dial twice.
+///
+/// If such a peer stops answering, it is more likely to be restarting than to be behind a new
+/// firewall. Trying TCP at once would only make thousands of workers dial it twice.
 const UDP_TRIES: u32 = 3;
 /// The delay before also trying TCP, for an address that has answered over UDP before.
 pub(crate) const TCP_DELAY: Duration = Duration::from_secs(1);
@@ -95,6 +96,7 @@ mod tests {
         history.record(address, DialOutcome::Not);
         assert_eq!(history.tcp_delay(address), Some(FIRST_TCP_DELAY));
         history.record(address, DialOutcome::ByUdp);
+        // Once UDP has worked, the next three attempts use only UDP, although they all fail.
         let delays = [DialOutcome::Not; 3].map(|outcome| {
             let delay = history.tcp_delay(address);
             history.record(address, outcome);

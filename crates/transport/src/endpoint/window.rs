@@ -35,7 +35,8 @@ struct WindowState {
     measured_bytes: u64,
     /// Bytes that have been requested but not yet consumed.
     outstanding: u64,
-    /// The total size of the responses still being received.
+    /// The full size of all responses that are still being received. For example, a 2 MiB response
+    /// of which 0.5 MiB has been consumed counts 2 MiB here, and 1.5 MiB in `outstanding`.
     receiving_bytes: u64,
     /// The total size of the responses still being sent.
     sending_bytes: u64,
@@ -90,7 +91,7 @@ impl PathWindow {
             let received = self.connection.stats().udp_rx.bytes;
             let arrived = received - std::mem::replace(&mut state.measured_bytes, received);
             let desired = (3.0 * arrived as f64 * rtt.div_duration_f64(elapsed)) as u64;
-            // The target grows at once, but shrinks by at most an eighth per measurement.
+            // The limit grows at once, but shrinks by at most an eighth per measurement.
             state.target = desired
                 .max(state.target * 7 / 8)
                 .clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
@@ -161,7 +162,8 @@ impl PathWindow {
             .min(state.send_window + free_budget());
         if send_window != std::mem::replace(&mut state.send_window, send_window) {
             self.connection.set_send_window(send_window);
-            // Allow enough extra streams to cover twice the part of the window above the minimum.
+            // Each stream carries at most `STREAM_WINDOW_BYTES` at a time, so a larger window needs
+            // more streams. Allow twice as many extra streams as it takes to fill the excess.
             let streams = BULK_STREAMS + (2 * excess(send_window)) as u32 / STREAM_WINDOW_BYTES;
             self.connection
                 .set_max_concurrent_bi_streams(streams.into());

@@ -1,5 +1,6 @@
-//! Backs up and restores a federation's certificate authority. One file holds its key, its members'
-//! certificates and its trust list, which includes the revoked keys.
+//! Backs up and restores a federation's certificate authority. One file holds its key, the
+//! certificates of its members (the hosts and people that have joined), and its trust list, which
+//! names the current authority and the revoked keys.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -23,7 +24,8 @@ struct Backup {
     members: BTreeMap<String, String>,
     /// The hash of `key`, `trust` and `members`.
     check: String,
-    /// The caller's description of the sites, and its hash. Earlier releases ignore this field.
+    /// The caller's description of the deployment (its sites), and the hash of that text. Earlier
+    /// releases ignore this field.
     #[serde(default)]
     deployment: Option<(String, String)>,
 }
@@ -117,7 +119,9 @@ pub fn restore_backup<E: From<IdentityError>>(
     if existing.is_some_and(|authority| authority.federation != restored.federation)
         || dir.join("identity.pem").exists()
     {
-        // Leave the existing keys in place if the trust list in `dir` shows an outdated backup.
+        // The trust list in `dir` may show that the backup's key has since been replaced, in which
+        // case the current authority is no longer `restored`. The existing keys then stay in place,
+        // and `write_into` fails with `Outdated`.
         trusted_keys::load(dir).map(|signed| restored.trusted.learn(&signed));
         if restored.trusted.authority() == restored.certificate {
             set_aside()?;

@@ -1,4 +1,8 @@
-//! A process's credentials: its certificate, its key, and the authorities that it trusts.
+//! A process's credentials: its certificate, its key, and the certificate authorities that it
+//! trusts.
+//!
+//! A host that joins with an invitation gets credentials of its own, whose key is called the host
+//! key. Each process on that host uses the host key to request a certificate for itself.
 //!
 //! A site's workers can also use one shared certificate. Each worker then adds a self-signed
 //! certificate that carries its name.
@@ -175,7 +179,9 @@ impl Credentials {
     pub fn renewal_need(&self) -> Need {
         let (current, trusted) = (self.current_certificate(), &self.inner.trusted);
         let host_key = self.with_sources(|sources| sources.host_key());
-        // `keys[1]` is the requesting host's key, which changes when the host joins again.
+        // Compare the certificate with what is trusted now. `keys[1]` is the host key that
+        // requested it. If the host has since joined again, it has a different host key, and the
+        // certificate counts as belonging to another host.
         let standing = if trusted.revocation(&current.keys).is_some()
             || !trusted.has_authority(&current.authority)
         {
@@ -270,8 +276,9 @@ impl Credentials {
         };
         let has_authority = self.has_authority();
         runtime::key_files::save(move || {
-            // If the host has joined the federation again in the meantime, the file holds a new
-            // host key, which must not be overwritten. A host's own certificate lists only one key.
+            // Do not overwrite a newer host key. A certificate with only one key digest, on a host
+            // without the authority, is the host's own. If the saved file has a different key, the
+            // host has joined again in the meantime.
             let saved = key_files::read(&identity_path(&dir))?
                 .and_then(|text| Certificate::parse(&text).ok());
             if certificate.keys.len() == 1
@@ -327,6 +334,7 @@ impl Credentials {
 impl Certificate {
     fn parse(text: &str) -> Result<Certificate, PemError> {
         let (mut certificates, key) = parse_pem(text)?;
+        // An optional third certificate carries the worker's name.
         let name = (certificates.len() == 3).then(|| certificates.remove(2));
         let [leaf, authority] =
             <[_; 2]>::try_from(certificates).map_err(|_| PemError::MissingPart)?;

@@ -77,8 +77,9 @@ impl std::fmt::Display for Token {
             &self.authority,
         ]
         .concat();
-        // Mark the end of the replicas by repeating the first address. This is backward compatible:
-        // older releases just try that address twice.
+        // Mark the end of the catalog replicas by repeating the first address. For example, the
+        // replicas A and B and another address C are written as `A,B,A,C`. Older releases, which do
+        // not know this marker, just try A twice.
         let (replicas, others) = self.addresses.split_at(self.replicas);
         let addresses = [replicas, &replicas[..self.replicas.min(1)], others].concat();
         bytes.extend(addresses.join(",").as_bytes());
@@ -115,6 +116,7 @@ impl FromStr for Token {
         let (authority, rest) = rest.split_first_chunk().ok_or(InvalidToken::Damaged)?;
         let addresses = std::str::from_utf8(rest).map_err(|_| InvalidToken::Damaged)?;
         let mut addresses: Vec<String> = addresses.split(',').map(str::to_owned).collect();
+        // The repeated first address marks the end of the replicas; see `Display`.
         let replicas = (1..addresses.len()).find(|index| addresses[*index] == addresses[0]);
         replicas.map(|index| addresses.remove(index));
         Ok(Token {
@@ -128,9 +130,9 @@ impl FromStr for Token {
 }
 
 impl Token {
-    /// Creates a token with which the holder can verify `text`, such as a worker's credentials, on
-    /// receipt. The `authority` field then holds the digest of `text` instead of the digest of an
-    /// authority's key.
+    /// Creates a token that is exchanged for `text`, such as a worker's credentials. The
+    /// `authority` field holds the digest of `text` instead of the digest of an authority's key, so
+    /// that the holder can check that it has received the right text.
     pub(super) fn for_text(federation: &str, text: &str) -> Result<Token, IdentityError> {
         let mut secret = [0; SECRET_BYTES];
         key_files::fill_random(&mut secret)?;
@@ -456,6 +458,7 @@ mod tests {
         let (start, end) = text.split_at(60);
         assert_eq!(format!(" {start}\r\n  {end}\n").parse(), Ok(token));
         assert!(!text.contains(char::is_whitespace) && !text.contains(char::is_uppercase));
+        // Change one character at a time, leaving the prefix `muster1` intact.
         for position in 8..text.len() {
             let mut changed = text.clone();
             let other = if &text[position..=position] == "a" {

@@ -111,8 +111,9 @@ fn uri_of(certificate: &CertificateDer<'_>) -> Result<String, CertificateError> 
     }
 }
 
-/// Returns the digest of a certificate's key, followed by the digest of the host key that requested
-/// the certificate, if any.
+/// Returns one or two key digests. The first is the certificate's own key. If a host requested the
+/// certificate for one of its processes, the second is that host's key, which the authority stores
+/// in the subject's organizational unit.
 pub(crate) fn keys_of(certificate: &CertificateDer<'_>) -> Vec<Digest> {
     let Ok((_, certificate)) = X509Certificate::from_der(certificate) else {
         return Vec::new();

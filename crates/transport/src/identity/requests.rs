@@ -168,8 +168,8 @@ pub(crate) fn issued_ms(leaf: &CertificateDer<'_>) -> Result<u64, IdentityError>
     Ok(begins_ms + CLOCK_SLACK.as_millis() as u64)
 }
 
-/// Returns the federation's trusted keys, if the token's authority or one of its successors has
-/// signed `trust`.
+/// Builds the trusted keys from `trust`, the signed list of authorities and revoked keys. The list
+/// must be signed by the token's authority, or by a successor that replaced it in a key rotation.
 pub(crate) fn trusted_by_token(
     token: &Token,
     trust: &Trust,
@@ -296,8 +296,9 @@ impl Authority {
         if let Some(reason) = self.trusted().revocation(&[digest]) {
             return Ok(Err(CertificateRefusal::Revoked(reason)));
         }
-        // Lock the directory for invitations, because one request may arrive over several routes
-        // and two people may choose the same name.
+        // A self-signed signer is an invitation's one-time key. Lock the directory in that case,
+        // because one request may arrive over several routes and two people may choose the same
+        // name.
         let is_invited = super::is_applicant(&signer);
         let _lock = is_invited.then(|| self.begin_change()).transpose()?;
         let approved = if is_invited {
@@ -391,15 +392,18 @@ impl Authority {
         };
         let signer_host_key = keys.get(1).copied();
         let is_renewal = keys.first() == Some(applicant);
-        // `None` means that the request is refused. A renewal may not change the identity.
+        // Choose the new certificate's lifetime, or `None` to refuse. A signer with a host key is a
+        // process, and a signer without one is a member. Both may renew their own certificate, but
+        // may not change its identity.
         let life_ms = match (is_renewal, signer_host_key) {
             (true, Some(_)) if signer_peer == subject && signer_peer.role == Role::Worker => {
                 Some(WORKER_LIFE_MS)
             }
             (true, _) => (signer_peer == subject).then_some(CERTIFICATE_LIFE_MS),
-            // Only hosts and people may request certificates for other keys. An expired signer is
-            // accepted, because it could simply renew first.
+            // A member requests a certificate for one of its processes. The member's own
+            // certificate may have expired, because the member could simply renew it first.
             (false, None) => derived_lifetime_ms(&signer_peer, &subject),
+            // A process may renew its host's certificate, but may not have any other key certified.
             (false, Some(host)) if host == *applicant => {
                 return self.approve_host_renewal(applicant);
             }

@@ -1,5 +1,9 @@
 //! Revokes keys and rotates the certificate authority. Both publish a new trust list: the signed
 //! list of trusted authorities and revoked keys that spreads to all processes.
+//!
+//! A rotation replaces the authority's key. The old key signs the new authority's certificate,
+//! which gives a `Successor`. A process that knows only an old authority follows the chain of
+//! successors to the current one.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -113,8 +117,8 @@ impl Authority {
         let _lock = self.begin_change()?;
         let mut list = self.trusted.list();
         list.authorities.truncate(1);
-        // Drop revocations from before the rotation, because only the old authority certified those
-        // keys.
+        // Drop revocations from before the rotation. Those keys have certificates only from the old
+        // authority, which is no longer trusted, so they are refused anyway.
         let (begins_ms, _) = validity_ms(&self.certificate).map_err(IdentityError::Unusable)?;
         // Certificates are backdated by `CLOCK_SLACK`, so this is the time of the rotation.
         let rotated_ms = begins_ms + CLOCK_SLACK.as_millis() as u64;

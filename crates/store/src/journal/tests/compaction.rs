@@ -2,6 +2,8 @@
 //! either all old records or all new ones.
 //!
 //! `Plan::Once` fails one step, and `Plan::From` simulates a crash by failing all later steps too.
+//! `replay_records` returns each record as its number and payload, for example "5 x".
+//!
 //! `old_and_new_counts` counts how often the old records (index 0) and the new records (index 1)
 //! survived, to check that both cases occur.
 
@@ -179,6 +181,7 @@ fn a_compaction_in_the_background_that_fails_at_any_step_loses_nothing() {
                 break;
             }
             let old = [with_numbers(&OLD, 1), with_numbers(&concurrent_records, 5)].concat();
+            // The three new records get the numbers 2 to 4, so that "meanwhile" stays number 5.
             let new = [with_numbers(&NEW, 2), with_numbers(&concurrent_records, 5)].concat();
             let records = replay_records(copy_journal(dir.path()).path());
             assert!(
@@ -205,6 +208,8 @@ fn open_removes_stale_segments_and_temporary_files() {
     journal.rewrite(to_payloads(&NEW)).unwrap();
     drop(journal);
     let files_before = read_all_files(dir.path());
+    // The rewrite created generation 2. Add stray segments from an older and a newer generation,
+    // and a segment beyond the end of generation 2.
     for (generation, number) in [(1, 1), (1, 7), (3, 1), (2, 99)] {
         std::fs::write(segment_path(dir.path(), generation, number), "left over").unwrap();
     }
@@ -221,6 +226,7 @@ fn truncated_compacted_journal_is_reported_as_damaged() {
     drop(journal);
     let file = last_segment(dir.path());
     let segment = std::fs::read(&file).unwrap();
+    // Cut at every position within the two records, which take 25 bytes each.
     for bytes in FILE_HEADER_BYTES..FILE_HEADER_BYTES + 50 {
         std::fs::write(&file, &segment[..bytes]).unwrap();
         let error = verify(dir.path()).unwrap_err();

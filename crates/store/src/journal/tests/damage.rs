@@ -134,6 +134,7 @@ fn zeroed_sector_is_a_torn_tail_only_in_the_last_batch() {
         journal.commit().unwrap();
     }
     drop(journal);
+    // Zero one sector at a time: all sectors of the first batch, and three of the last batch.
     for sector in 0..batch_offsets[1] / 512 + 3 {
         let dir = copy_journal(source.path());
         let file = fs::OpenOptions::new()
@@ -210,6 +211,8 @@ fn forged_frame_in_payload_is_ignored() {
     let dir = tempfile::tempdir().unwrap();
     drop(journal_with_records(dir.path(), &["first"]));
     let salt = open(dir.path()).0.header.salt;
+    // Build a payload that looks like a later record's frame. An outsider does not know the
+    // journal's checksum salt, so the frame uses a wrong salt.
     let mut forged = Vec::new();
     encode_frame(
         &mut forged,
@@ -329,6 +332,7 @@ fn an_impossible_length_is_refused_without_allocating() {
     drop(journal_with_records(dir.path(), &["a", "b"]));
     let file = last_segment(dir.path());
     let mut bytes = fs::read(&file).unwrap();
+    // Set the first record's length field to `u32::MAX`.
     bytes[FILE_HEADER_BYTES..FILE_HEADER_BYTES + 4].fill(0xff);
     fs::write(&file, bytes).unwrap();
     let error = expect_open_error(dir.path());
@@ -369,6 +373,7 @@ fn expect_open_error(dir: &Path) -> JournalError {
     );
     assert_eq!(verify(dir).unwrap_err().to_string(), error.to_string());
     assert_eq!(
+        // 1 if `read` reported an error, at once or as its last item, and 0 if it did not.
         read(dir)
             .map(Iterator::last)
             .map_or(1, |end| end.map_or(0, |last| last.is_err().into())),

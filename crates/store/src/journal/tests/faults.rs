@@ -39,6 +39,7 @@ fn failed_commit_can_be_retried_without_loss_or_duplicates() {
             assert_eq!(journal.append(b"g"), Lsn(8));
             assert_eq!(journal.commit().unwrap(), Lsn(8));
             drop(journal);
+            // Each record is returned as "NUMBER PAYLOAD". Record 6 is the 200 bytes of `e`.
             let records = replay_records(dir.path());
             assert_eq!(
                 (records.len(), &records[5][..3], &records[7][..]),
@@ -88,6 +89,7 @@ fn repeated_failures_leave_no_files_behind() {
     }
     journal.commit().unwrap();
     assert!(
+        // The number of files must not grow with the 450 failed commits.
         read_all_files(dir.path()).len() <= 4,
         "{:?}",
         list_files(dir.path())

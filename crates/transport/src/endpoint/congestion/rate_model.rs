@@ -23,8 +23,9 @@ pub(super) struct RateModel {
     /// The delivery rates of recent rounds in bytes per second, newest first.
     rates: [u64; RATE_ROUNDS],
     rtt_min: Duration,
-    /// The largest RTT increase between consecutive packets, for each recent round, newest first.
-    /// Queues grow slowly, so a jump indicates that a busy host or a radio link has paused.
+    /// The longest pause in each recent round, newest first. A pause is measured as a jump in the
+    /// RTT from one packet to the next. Queues grow too slowly to cause such a jump, so it means
+    /// that a busy host or a radio link has stopped for a moment.
     pauses: [Duration; RATE_ROUNDS],
     /// The round trip of the last acknowledged packet.
     last_rtt: Duration,
@@ -47,7 +48,8 @@ enum Phase {
     Startup { best_rate: u64, flat_rounds: u8 },
     /// The window fills the path and a short queue.
     Cruise { rounds_left: u8 },
-    /// The window is 25 % larger. The second round shows whether the delivery rate has grown too.
+    /// The window is 25 % larger for two rounds. The second round shows whether the delivery rate
+    /// has grown beyond `former_rate`.
     Probe { former_rate: u64, is_second: bool },
 }
 
@@ -55,7 +57,8 @@ enum Phase {
 struct Round {
     begins: Duration,
     acked_bytes: u64,
-    /// Bytes acknowledged while the sender had nothing to send.
+    /// Bytes acknowledged while the sender was application-limited, that is, had nothing more to
+    /// send.
     app_limited_bytes: u64,
     rtt_min: Option<Duration>,
 }
@@ -162,7 +165,8 @@ impl RateModel {
         let round = self.round;
         let rate = (round.acked_bytes as f64 / (now - round.begins).as_secs_f64()) as u64;
         let is_network_limited = !round.is_app_limited() && !self.last_round.is_app_limited();
-        // A sender that ran out of data underestimates the path, so only a new maximum counts then.
+        // If the sender ran out of data, `rate` is lower than what the path can carry. Such a
+        // sample is kept only if it is nevertheless the highest recent rate.
         if is_network_limited || rate > self.max_recent_rate() {
             self.rates.rotate_right(1);
             self.rates[0] = rate;
@@ -206,8 +210,10 @@ impl RateModel {
         self.window = bytes_in(self.max_recent_rate(), self.target_rtt()) + self.window_min();
     }
 
-    /// Starts probing for a higher rate. The window also covers the queueing delay that other
-    /// senders cause, because they could otherwise starve this connection.
+    /// Starts probing for a higher rate.
+    ///
+    /// If other senders have built up a queue, the window is sized for the longer round trip that
+    /// results. A window sized for an empty queue would let those senders starve this connection.
     fn enter_probe(&mut self) {
         let (former_rate, is_second) = (self.max_recent_rate(), false);
         self.phase = Phase::Probe {

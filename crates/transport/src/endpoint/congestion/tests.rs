@@ -105,6 +105,7 @@ struct Packet {
 impl Bottleneck {
     /// Simulates `senders` senders that start three seconds apart.
     fn run(&self, senders: u64) -> RunStats {
+        // `packet_us` is the time that the link needs to transmit one packet.
         let (rtt_us, packet_us) = (self.rtt_ms * 1_000, PACKET_BYTES * 8 / self.mbit_per_s);
         let mut senders = Vec::from_iter((0..senders).map(|number| Sender {
             model: RateModel::new(PACKET_BYTES as u16, 0),
@@ -116,7 +117,8 @@ impl Bottleneck {
         let (mut rng, mut link_free_us, mut receiver_awake_us) = (Rng::new(1), 0, 0);
         let (mut sent, mut dropped, mut waited_us) = (0, 0, 0);
         for now in (0..RUN_US).step_by(1_000) {
-            // Start with a random sender in each millisecond, so that no sender is favoured.
+            // Start with a random sender in each millisecond, so that no sender is favoured. The
+            // range 0..6 divides evenly among one, two or three senders.
             let (count, first) = (senders.len(), rng.below(6) as usize);
             for index in first..first + count {
                 let sender = &mut senders[index % count];
@@ -139,6 +141,7 @@ impl Bottleneck {
                 }
             }
         }
+        // The link time used by the sender's packets, divided by the measured half of the run.
         let share = |sender: &Sender| (2 * sender.delivered * packet_us) as f64 / RUN_US as f64;
         RunStats {
             shares: senders.iter().map(share).collect(),
