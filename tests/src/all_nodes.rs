@@ -43,6 +43,7 @@ fn in_place_tasks_inherit_environment_and_respect_jobs_limit() {
         let Some(job) = Job::start_or_skip(system) else {
             return;
         };
+        // `mkdir` fails if two tasks run at the same time.
         let task = "mkdir alone && sleep 0.2 && rmdir alone && echo {} $STUDY $GIVEN";
         let options = "--all-nodes --in-place --jobs 1 --keep-order --env GIVEN=too --array 1-3 --";
         let args = Vec::from_iter(options.split(' ').chain(["sh", "-c", task]));
@@ -143,13 +144,17 @@ impl Job {
 
 #[derive(Clone, Copy)]
 struct MockBatchSystem {
+    /// The job's environment, as space-separated `NAME=value` pairs.
     variables: &'static str,
-    /// The contents of the file `hosts`.
+    /// The contents of the file `hosts`, in which PBS and Grid Engine list the job's nodes.
     hosts: &'static str,
+    /// The name of the program that starts a command on the job's nodes.
     launcher: &'static str,
+    /// The shell script that replaces the launcher.
     script: &'static str,
 }
 
+/// A mock Slurm, whose launcher skips its `--` options and runs the command once per node.
 const SLURM: MockBatchSystem = MockBatchSystem {
     variables: "SLURM_JOB_ID=17 SLURM_JOB_NUM_NODES=3 SLURM_CPUS_ON_NODE=1 SLURMD_NODENAME=n0",
     hosts: "",

@@ -16,6 +16,7 @@ fn arguments(seed: u64) -> Vec<Vec<u8>> {
     for _ in 0..50 {
         let length = 1 + rng.below(20);
         let mut bytes = rng.bytes(length);
+        // An argument cannot contain a NUL byte.
         bytes.iter_mut().for_each(|byte| *byte = (*byte).max(1));
         let shell = bytes
             .iter()
@@ -54,5 +55,6 @@ fn random_bytes_pass_through_a_shell_unchanged() {
         let written: Vec<&[u8]> = written.split(|byte| *byte == 0).collect();
         assert_eq!(written[..written.len() - 1], arguments, "{placeholder}");
     }
+    // The argument `$(touch run)` was not executed.
     assert!(!fixture.work().join("run").exists());
 }

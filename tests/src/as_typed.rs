@@ -125,6 +125,7 @@ fn u1_wildcard_matches_are_uploaded_except_outputs() {
         expect_clean_stdout(run_in_bash(&fixture, &format!("muster run -q -k {line}")))
     };
 
+    // In the second round, `s1*` also matches the output `s1.all`, which must not be uploaded.
     for _ in 0..2 {
         stdout_of("--output {}.all 'n=$(cat {}* | wc -l); echo $n > {}.all' ::: s1 s2");
         assert_eq!(
@@ -160,6 +161,8 @@ fn u1_computed_file_names_are_uploaded_or_warned_about() {
     ] {
         fixture.write(name, format!("{name}\n"));
     }
+    // Muster uploads the files of these commands, so a sandbox gives the same output as
+    // `--in-place`.
     for line in [
         "'cat {} {= s/tumor/normal/ =}' ::: ../tumor/p.bam $PWD/../tumor/p.bam",
         "echo '{= s:.*/(\\w+)/.*:$1: =}' ::: $PWD/../tumor/p.bam",
@@ -177,6 +180,7 @@ fn u1_computed_file_names_are_uploaded_or_warned_about() {
 
         assert_eq!(run(""), run("--in-place"), "{line}");
     }
+    // These commands may not do what the user expects, so Muster warns.
     for (line, warning) in [
         (
             "'basename {//}' ::: ../tumor/p.bam",
@@ -238,6 +242,8 @@ fn u1_each_hint_about_files_works_when_it_is_followed() {
         "hidden.sh",
         "echo reading data >&2; cat 'my conf.ini' INCAR",
     );
+    // Each command misses files at first. The columns are the command, a part of the resulting
+    // hint, and the output once the suggested options are added.
     for (line, mentioned, expected) in [
         (
             "'sh index.sh ref.fa | wc -l'",
@@ -290,6 +296,7 @@ fn u1_each_hint_about_files_works_when_it_is_followed() {
 
 #[test]
 fn u1_suggested_output_options_download_discarded_files() {
+    // The columns are a command, and the files that are downloaded once the hint is followed.
     for (line, expected) in [
         (
             "mkdir -p results; touch results/{}.json {}.log",

@@ -12,6 +12,8 @@ fn backup_preserves_open_tasks_results_and_history() {
     let owner = hosts.host("owner");
     let mut master = owner.start("p", "master --project p");
     let mut worker = owner.start("worker", format!("worker {}", master.address));
+    // At the time of the backup, task 1 is delivered, task 2 has an undelivered result, and task 3
+    // is open (unfinished). Task 4 is submitted after the backup, so the restore loses it.
     owner.output("submit --wait true");
     owner.output(format!(
         "submit --output made -- {}",
@@ -88,6 +90,8 @@ fn redelivery_after_restore_keeps_newer_files() {
         let _worker = owner.start("fresh", format!("worker {}", master.address));
         owner.output("submit true");
 
+        // The restored master runs task 1 again. Its `result` differs from the newer file, so it is
+        // saved as `result.t1`. The file `same` is identical and needs no such copy.
         owner.run("wait all");
 
         let read = |name| fs::read_to_string(owner.home.join(name)).ok();
@@ -108,6 +112,7 @@ fn damaged_backup_is_rejected_and_nothing_is_overwritten() {
     owner.output("master backup file");
     let backup = fs::read(owner.home.join("file")).unwrap();
 
+    // A backup may replace an earlier backup, as above, but no other file.
     owner.run("master backup input").ended_with(1);
     assert_eq!(fs::metadata(owner.home.join("input")).unwrap().len(), 4_000);
     assert!(

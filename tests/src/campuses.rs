@@ -47,6 +47,7 @@ fn site_joins_and_is_revoked() {
     let address = master.address();
     let joined = home.join(&address, "nd", "--role foreman --site nd");
     assert!(joined.ended_with(0).stdout.contains("nd/foreman/nd"));
+    // Joining again with the same key directory works, but the token is refused for a new one.
     home.use_token("nd").ended_with(0);
     let line = format!("join --keys {} --token-file nd.token", home.keys("other"));
     let reused = home.fixture.run(line, SOON).ended_with(1);
@@ -218,6 +219,7 @@ fn s3_people_share_the_queue_fairly_and_are_counted_separately() {
     assert_eq!([&queued[0]["queued"], &queued[1]["queued"]], [1, 20]);
 
     let _worker = Daemon::worker(&home.fixture, "w", &address, 2);
+    // The colleague's task 21 finishes although the owner queued 20 five-minute tasks first.
     run(format!("wait {colleague} 21"));
 
     let hours = people(&address)[1]["core_hours"].take();
@@ -225,6 +227,7 @@ fn s3_people_share_the_queue_fairly_and_are_counted_separately() {
     // This query flushes the event log, which `report` reads.
     run(format!("status --master {address} --tasks done"));
     let report = run(format!("report {}", master.state_dir().display()));
+    // A row starts with a person's name and their numbers of unfinished and finished tasks.
     let has_row = |cells: &[&str]| {
         report
             .lines()
@@ -268,6 +271,7 @@ fn roles_limit_what_people_may_do() {
     let carols_task = run("carol", "submit sleep 300").ended_with(0).stdout;
     let carols_task = carols_task.trim();
     let denied_cancel = run("dave", &format!("cancel {carols_task}")).ended_with(0);
+    // `cancel` prints the number of tasks that it cancelled.
     assert_eq!(denied_cancel.stdout, "0\n");
     assert!(
         denied_cancel.stderr.contains("only their own tasks"),
@@ -484,6 +488,7 @@ fn workers_and_sites_can_restrict_submitters() {
         foreman.address()
     );
     let _carols_worker = Daemon::mute(&home.fixture, "worker-campus", line);
+    // The owner's task 1 must wait, although it sets `MUSTER_SUBMITTER=carol`.
     submit("owner");
     let result = submit("carol").last_json();
     assert_eq!(result["site"], "campus");

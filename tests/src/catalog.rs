@@ -90,7 +90,7 @@ impl<'a> Replicas<'a> {
         })
     }
 
-    /// Waits until a write succeeds, and returns how long that took.
+    /// Waits until the key `healed` can be set to 1, and returns how long that took.
     fn wait_until_writable(&self) -> Duration {
         let clock = Clock::start();
         let result = self.run("put healed 1 --timeout 30");
@@ -175,10 +175,12 @@ impl Workload<'_> {
             })
         };
         let completed = |outcome| call(Some((ended_at, outcome)));
+        // Exit status 3 means that the operation may or may not have taken effect.
         if result.code == Some(3) {
             return call(None);
         }
-        // Empty output means a failed `get`, which is left out of the history.
+        // Empty output means that a `get` found no quorum (MU0703) or no reachable replica
+        // (MU0702). Such a call is left out of the history.
         if result.stdout.is_empty() {
             assert!(
                 result.stderr.contains("MU0703") || result.stderr.contains("MU0702"),
@@ -381,7 +383,7 @@ fn weights_are_validated_and_the_journal_can_be_exported() {
     assert!(export.json_lines()[0]["event"]["born"].is_array());
 }
 
-/// Checks guarantee C2.
+/// Checks guarantee C2 (durability) without replication.
 #[test]
 fn a_single_replica_that_is_killed_loses_no_acknowledged_write() {
     let fixture = Fixture::new();
@@ -396,7 +398,8 @@ fn a_single_replica_that_is_killed_loses_no_acknowledged_write() {
     });
 }
 
-/// Checks guarantees C1 and C2 under network partitions.
+/// Under network partitions, reads and writes stay linearizable, and no acknowledged write is lost
+/// (guarantees C1 and C2).
 #[test]
 fn histories_are_linearizable_while_replicas_are_disconnected() {
     let Some(net) = Net::create_or_skip(3) else {

@@ -83,6 +83,7 @@ fn outputs_and_streams_survive_interruptions() {
         std::fs::read_dir(fixture.work().join("many"))
             .unwrap()
             .count(),
+        // 150 files from each of the three attempts, and the directory `empty`.
         451
     );
     assert_eq!(fixture.read("many/1.150"), "1\n");
@@ -96,6 +97,8 @@ fn checkpoint_overrides_inputs_and_keeps_deletions() {
     ["case/todo/a", "case/todo/b", "case/todo/c", "case/step"]
         .iter()
         .for_each(|name| fixture.write(name, ""));
+    // Each attempt deletes one file from `todo` and appends its name to `step`. When `todo` is
+    // empty, the task prints `step` and finishes.
     let script = "f=$(ls case/todo | head -n 1); [ -n \"$f\" ] || exec cat case/step; rm case/todo/$f; echo $f >> case/step; exit 85";
     let line = format!(
         "run --quiet --input case --checkpoint case/step --checkpoint case/todo -- {}",
@@ -142,6 +145,7 @@ fn unchanged_input_does_not_count_as_output_after_resume() {
 fn code_85_without_a_new_checkpoint_fails_and_names_the_pattern() {
     let fixture = Fixture::new();
     let starts = fixture.work().join("starts");
+    // Each start appends one byte to `starts`, and writes the same checkpoint again.
     let script = format!("echo >> {}; echo same > a.chk; exit 85", starts.display());
 
     let result = fixture
@@ -163,6 +167,8 @@ fn a_save_that_needs_sigkill_leaves_the_previous_snapshot() {
     let mut first = Daemon::worker(&fixture, "w1", &master.address(), 1);
     let marker = fixture.work().join("mark");
     let script = format!(
+        // Attempt 1 saves normally. Attempt 2 corrupts `state` and ignores SIGTERM. Attempt 3 must
+        // start from the snapshot of attempt 1, and therefore prints 2.
         "{COUNT_ATTEMPTS}; echo $n; [ $n = 1 ] && exit 85; [ -e {0} ] && exit; trap '' TERM; echo torn > state; touch {0}; sleep 2000",
         marker.display()
     );
@@ -253,8 +259,9 @@ fn task_resumes_if_sigterm_reaches_it_before_its_worker() {
     );
 }
 
-/// A script that prints the number of its attempt and finishes in the third. Earlier attempts run
-/// until SIGTERM, and then save their state.
+/// A script that prints the number of its attempt and finishes in the third. Attempts 1 and 2
+/// announce their start by creating `$MARKS/1` or `$MARKS/2`, run until SIGTERM, and then save
+/// their state.
 const SAVE_ON_SIGTERM: &str = "n=$(($(cat state 2>/dev/null || echo 0) + 1)); echo $n; [ $n = 3 ] && exit; \
     trap 'echo $n > state; exit 0' TERM; touch $MARKS/$n; while :; do sleep 0.01; done";
 
@@ -360,7 +367,9 @@ fn task_resumes_after_site_stop_but_not_after_cancel() {
 
 #[test]
 fn resumed_task_has_an_identical_directory() {
+    // Lists the directory with link targets, modes and sizes, except for the checkpoint file `st`.
     let describe = "find . -name st -prune -o -type l -printf '%p %l\\n' -o -type f -printf '%p %m %n %s %b\\n' -o -printf '%p %m\\n' | sort";
+    // The columns are Muster's options, and the commands before and after the checkpoint.
     for (options, before, after) in [
         (
             "--input todo --output r",
@@ -396,6 +405,7 @@ fn resumed_task_has_an_identical_directory() {
             "touch o/2/s r",
         ),
     ] {
+        // Run once without interruption (`true 85` does nothing), and once with a checkpoint.
         let listings = ["true 85", "exit 85"].map(|end| {
             let fixture = Fixture::new();
             std::fs::create_dir(fixture.work().join("todo")).unwrap();
@@ -528,6 +538,9 @@ fn a_signal_to_all_processes_of_a_pipeline_leaves_the_previous_snapshot() {
     let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
     let marker = fixture.work().join("mark");
     let program = format!(
+        // The first attempt writes its supervisor's PID and its process group to the marker. On
+        // SIGTERM it saves `state`, but its line is lost because `cat` is killed too. The second
+        // attempt prints the line only if that `state` was discarded.
         "[ -e state ] && exit; [ -e {0} ] && exec echo line; touch {0}; trap '' PIPE; trap 'touch state; echo line; exit' TERM; \
          sleep 2; echo $1 -$(cut -d' ' -f5 /proc/$$/stat) > {0}; sleep 2000",
         marker.display()
@@ -556,6 +569,8 @@ fn a_signal_to_all_processes_of_a_pipeline_leaves_the_previous_snapshot() {
 #[test]
 fn the_targets_of_links_and_read_only_directories_are_in_the_snapshot() {
     let fixture = Fixture::new();
+    // The checkpoint is a chain of links: `latest` -> `stepN` -> `saved/N`. Each attempt also
+    // leaves a read-only directory `out/N`, and the first leaves an unreadable file.
     let script = "n=$(($(cat latest 2>/dev/null || echo 0) + 1)); mkdir -p saved; echo $n > saved/$n; \
                   ln -sfn saved/$n step$n; ln -sfn step$n latest; \
                   mkdir -p out/$n; echo $n > out/$n/x; chmod 555 out/$n; chmod 755 out/1/x; [ $n = 1 ] && chmod 0 out/1/x; [ $n = 3 ] || exit 85";
@@ -600,6 +615,7 @@ fn resumed_task_sums_its_run_times_and_counts_once() {
         )
         .ended_with(0)
         .stdout;
+    // Site `a` counts the three attempts as one task.
     assert!(usage.contains("\na,1,0,"), "{usage}");
 }
 

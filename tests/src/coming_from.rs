@@ -87,6 +87,8 @@ fn muster_matches_the_other_tool_in_each_example() {
         let run = |side: &str, text: &str| {
             let dir = fixture.path(&format!("{number}-{side}"));
             create_sample_files(&dir);
+            // Use the executable under test. In `'muster exec sh'`, switch to double quotes so that
+            // the shell expands `$MUSTER`.
             let text = text
                 .replace("muster ", "$MUSTER ")
                 .replace("'$MUSTER exec", "\"$MUSTER exec")
@@ -98,6 +100,7 @@ fn muster_matches_the_other_tool_in_each_example() {
             lines.sort();
             (lines, files(&dir))
         };
+        // The file `will-cite` silences GNU parallel's citation notice.
         fs::create_dir_all(fixture.path("home/.parallel")).expect("a directory");
         fs::write(fixture.path("home/.parallel/will-cite"), "").expect("a file");
         assert_eq!(run("theirs", theirs), run("ours", ours), "{theirs}\n{ours}");

@@ -1,4 +1,5 @@
 //! Tests the interfaces that scripts rely on: exit statuses, JSON, port files and journals.
+//! `ended_with(n)` asserts that a command exited with status `n`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -68,6 +69,7 @@ fn cancelled_tasks_are_killed_and_wait_reports_them() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let _worker = Daemon::worker(&fixture, "w1", &master.address(), 1);
+    // The ledger records when each task starts and ends.
     let ledger = Ledger::new(&fixture);
     fixture
         .run(

@@ -79,6 +79,7 @@ fn submitted_tasks_survive_a_kill_of_the_master() {
         master.start();
         let status = fixture.status("--project p");
         assert_eq!(status["tasks"]["submitted"], round * 100);
+        // The epoch goes up by one at each start of the master.
         assert_eq!(status["epoch"], round + 1);
         assert_sums(&status);
     }
@@ -182,7 +183,8 @@ impl<'a> Scenario<'a> {
         }
     }
 
-    /// Returns the tasks with an outcome in the master's journal.
+    /// Returns the tasks with an outcome in the master's journal, where outcomes are `accounted`
+    /// events.
     fn journaled(&self) -> BTreeSet<u64> {
         let state = self.master.state_dir().display().to_string();
         let export = self
@@ -225,7 +227,8 @@ impl<'a> Scenario<'a> {
     }
 }
 
-/// Checks that the task counts add up, as they must at any moment (guarantee M2).
+/// Checks that the task counts add up, as they must at any moment (guarantee M2). `accounted`
+/// counts the tasks that have an outcome.
 fn assert_sums(status: &Value) {
     let count = |name: &str| status["tasks"][name].as_u64().expect("a count");
     assert_eq!(

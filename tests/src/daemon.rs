@@ -129,6 +129,7 @@ impl<'a> Daemon<'a> {
         daemon
     }
 
+    /// Prepares a daemon without starting it.
     pub fn new(fixture: &'a Fixture, name: &str, line: impl CommandLine) -> Daemon<'a> {
         Daemon {
             fixture,

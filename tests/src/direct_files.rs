@@ -22,6 +22,7 @@ fn direct_transfers_match_store_transfers() {
 #[test]
 fn output_is_renamed_instead_of_copied() {
     let fixture = Fixture::new();
+    // The task prints its output's inode number, which a rename keeps and a copy does not.
     let script = sh("echo x > out; stat -c %i out");
 
     let result = fixture
@@ -40,8 +41,9 @@ fn output_inherits_the_directorys_default_acl() {
     let fixture = Fixture::new();
     let dir = fixture.work().join("shared");
     fs::create_dir(&dir).expect("a directory");
-    // The ACL format: version 2, then entries for the owner, user 4242, the group, the mask and
-    // others.
+    // Linux stores an ACL as the version number 2, followed by `(tag, rwx bits, user ID)` entries.
+    // These five entries are for the owner, user 4242, the group, the mask and others. `u32::MAX`
+    // means that an entry has no ID.
     let entries = [
         (1, 7, u32::MAX),
         (2, 6, 4_242),
@@ -89,6 +91,7 @@ fn task_does_not_see_input_changes_after_submit() {
         .iter()
         .for_each(|name| fixture.write(name, format!("{name}\n")));
     wait_for_mtime_tick();
+    // Each task edits the user's `b` and deletes the user's `c`, and then prints its own input.
     let work = fixture.work().display().to_string();
     let script = sh(&format!(
         "cd_to={work}; echo edited > $cd_to/b; rm -f $cd_to/c; cat {{}}"

@@ -56,6 +56,7 @@ fn weights_in_the_catalog_divide_the_sites() {
     let fixture = Fixture::new();
     let mut catalog = Daemon::catalog(&fixture, "c", &[]);
     let address = catalog.address();
+    // With weight 3 against the default weight 1 of `p2`, `p1` is due 75% of the site.
     let put = format!("catalog put p1 3 --kind weight --catalog {address}");
     fixture.run(put, SOON).ended_with(0);
     let _masters = ["p1", "p2"].map(|project| master(&fixture, project, &address));
@@ -78,6 +79,7 @@ fn weights_in_the_catalog_divide_the_sites() {
 /// Two masters, two foremen and two workers connect, in whatever order they start.
 #[test]
 fn processes_connect_in_any_start_order() {
+    // 0 starts the catalog, 1 the masters, 2 the foremen and 3 the workers.
     for order in [[0, 1, 2, 3], [3, 2, 1, 0], [2, 0, 3, 1]] {
         let fixture = Fixture::new();
         // Start and kill the catalog once to learn its address, so that other processes can start
@@ -247,6 +249,7 @@ fn net_check_reports_the_failing_step() {
         (last["step"].to_string(), last["text"].to_string())
     };
     let line = format!("net check --json {address}");
+    // A successful check reaches the last step, which tests the packet size.
     assert_eq!(check(&line, 0).0, "\"packet size\"");
     let other_keys = fixture.path("other-keys");
     let (step, text) = check(&format!("{line} --keys {}", other_keys.display()), 1);

@@ -1,6 +1,7 @@
 //! Tests that a full disk loses or truncates nothing, and that work resumes when space is freed.
 //!
-//! Each test mounts a small tmpfs, which requires root. Labels such as M6 refer to
+//! Each test mounts a small tmpfs, which requires root. For example, mounting `master-p` with size
+//! 32 limits the state directory of project `p`'s master to 32 MiB. Labels such as M6 refer to
 //! `docs/reference/guarantees.md`.
 
 use std::fs;
@@ -31,6 +32,7 @@ fn a_master_with_a_full_disk_loses_no_result() {
     let ledger = fixture.path("ledger");
     fs::write(&ledger, "").expect("a ledger");
     let script = format!(
+        // Each task logs its start, and writes its result once the file `ledger.go` exists.
         "echo $1 >> '{0}'; until [ -e '{0}.go' ]; do :; done; printf 'result %s' $1 > $1.out",
         ledger.display()
     );
@@ -250,6 +252,7 @@ fn task_too_large_for_every_disk_fails_with_required_size() {
     let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
     fixture.write("20M.out", "good");
 
+    // The 20 MiB output cannot fit, and must not replace the existing file. The 1 MiB output fits.
     let line = "run --on p --output {}.out 'yes | head -c {} > {}.out; true' ::: 20M 1M";
     let result = fixture.run(line, LONG).ended_with(1);
 

@@ -1,5 +1,8 @@
-//! Tests that a site behind a slow network link runs task chains on its own, and keeps their
-//! intermediate files.
+//! Tests that a site behind a slow network link runs chains of dependent tasks without waiting for
+//! the master, and keeps their intermediate files.
+//!
+//! In the workflow tests, `--gc ref_cnt` leaves intermediate files at the site. Only final results,
+//! such as those in `MAKEFLOW_OUTPUTS`, are downloaded.
 
 use std::fs;
 
@@ -73,6 +76,7 @@ fn disconnected_site_finishes_chains_without_repeats() {
     let fixture = Fixture::new();
     let federation = start(&fixture);
     let (chains, steps) = (3, 20);
+    // Each step adds its own number to the previous step's sum. Step 3 blocks until the gate opens.
     for task in 1..=chains * steps {
         let (chain, step) = ((task - 1) / steps, (task - 1) % steps + 1);
         let input = match step {
@@ -117,6 +121,7 @@ fn small_files_arrive_intact_even_if_equal_or_empty() {
     let fixture = Fixture::new();
     let _federation = start(&fixture);
     let sizes = [0, 1, 20_000, 20_000, 64 << 10, (64 << 10) + 1];
+    // Groups of four files share a seed, so some files are identical, for example 2 and 3.
     let contents = |n: usize| Rng::new(n as u64 / 4).bytes(sizes[n % sizes.len()]);
     (1..=60).for_each(|n| fixture.write(&format!("{n}.in"), contents(n)));
     let script = sh("cat {}.in {}.in > {}.out");
@@ -138,6 +143,7 @@ fn intermediate_files_stay_at_the_site_and_are_reused() {
     let fixture = Fixture::new();
     let federation = start(&fixture);
     let gate = fixture.path("gate").display().to_string();
+    // Each rule logs its runs. The last rule, logged as `c`, fails until the gate opens.
     let [a, b, c] = ["a", "b", "c"].map(|rule| log_run_command(&fixture, rule));
     let rules = format!(
         "MAKEFLOW_OUTPUTS=size\n\
@@ -264,6 +270,8 @@ fn recomputed_directory_is_not_mixed_with_the_lost_version() {
         );
         let result = fixture.run(line, LONG).ended_with(0);
 
+        // `submit` prints the new task's ID, 2. The lost directory was recomputed as task 3, so it
+        // contains `part3` and no `part1`.
         assert_eq!(result.stdout, "2\nindex\npart3\npart3\n");
     }
 }
@@ -277,6 +285,8 @@ fn consumers_stay_consistent_if_only_directory_metadata_differs() {
     ] {
         let fixture = Fixture::new();
         let _federation = start(&fixture);
+        // Sets `n` to 1, 2 and 1 in the rule's first three runs, so that each run's `d` differs
+        // from the previous one.
         let count = format!(
             "{}; n=$(wc -l < {} | tr 3 1)",
             log_run_command(&fixture, "d"),

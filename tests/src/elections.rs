@@ -36,6 +36,7 @@ fn commands_wait_for_the_election() {
 
     let [run, status, _] = commands.map(|command| command.finish(LONG).ended_with(0));
     assert_eq!(run.stdout, "ran\n");
+    // The epoch goes up whenever a master restarts or takes over, and neither has happened.
     assert_eq!(status.json()["epoch"], 1);
     assert_eq!(
         std::fs::read(colleague.home.join("out")).unwrap(),
@@ -65,6 +66,7 @@ fn command_waits_for_election_and_standby_takeover() {
     pass(ELECTION_TIME);
     signal_majority(&replicas, Signal::CONT);
 
+    // Epoch 2 shows that the standby has taken over.
     assert_eq!(status.finish(LONG).ended_with(0).json()["epoch"], 2);
 }
 

@@ -39,6 +39,9 @@ fn exec_forwards_streams_and_exit_codes() {
         $MUSTER exec --sandbox --input in.txt --output copy -- cp in.txt copy; cmp in.txt copy && echo same
     ";
     let result = finished(script(&fixture, text), SOON).ended_with(0);
+    // `x y` is piped input, `a b` is the sorted rest of `in.txt`, and 1 to 5 are `out.txt`. The
+    // exit statuses follow: the task's own 7, 137 for SIGKILL, 127 for a missing program, and 125
+    // for Muster's own error.
     let expected = "x\ny\na\nb\n1\n2\n3\n4\n5\n7\n137\n127\n125\nsame\n";
     assert_eq!(
         (result.stdout.as_str(), result.stderr.as_str()),

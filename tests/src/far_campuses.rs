@@ -14,7 +14,8 @@ use crate::wait::{LONG, SOON, until_true};
 /// Two campus networks behind NAT, 40 ms and 120 ms from the master. The first can block UDP, and
 /// the second has only an HTTP proxy. `tests/network/campuses.py` creates them.
 struct Campuses {
-    /// Appears in the namespace names and IP addresses. It is derived from the process ID.
+    /// The second byte of the IP addresses, which also appears in the namespace names. It is
+    /// derived from the process ID.
     number: u32,
     script: Child,
     input: Option<ChildStdin>,
@@ -26,6 +27,7 @@ impl Campuses {
         if !require_root("creating networks") {
             return None;
         }
+        // An odd number from 101 to 219, because the networks also use the next number.
         let number = 101 + std::process::id() % 60 * 2;
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/network/campuses.py");
         let mut script = Command::new("python3")

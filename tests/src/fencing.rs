@@ -1,4 +1,6 @@
 //! Tests that a replaced master stops, and that the other processes follow its successor.
+//!
+//! A master's epoch goes up at each start, so an older copy of its state has a lower epoch.
 
 use std::fs;
 use std::process::Command;
@@ -52,8 +54,9 @@ fn catalog_rejects_a_stale_copy_but_accepts_a_new_project() {
     let mut master = owner.start_registered("p");
     copy_state(&owner, &mut master);
     master.start();
-    // Wait until the catalog has recorded the master's new epoch. A standby reveals that moment,
-    // because the master accepts no standby earlier.
+    // The restart raised the epoch to 2, and the catalog must know that before it can reject the
+    // copy. A master accepts a standby only after the catalog has recorded its epoch, so wait for a
+    // standby to be in sync.
     let mut standby = owner.start("standby", "master --project p --state-dir mirror --standby");
     until_true("the standby is in sync", LONG, || {
         owner
@@ -121,6 +124,7 @@ fn master_exits_without_acknowledging_after_losing_its_lock() {
     let owner = hosts.host("owner");
     let mut master = owner.start("p", "master --project p");
     owner.output("submit true");
+    // Pretend that another process took the lock. The file holds a PID, a host name and a boot ID.
     let (lock, holder) = (
         owner.master_dir("p").join("journal/lock"),
         "77\nother-host\nboot\n",
@@ -190,6 +194,8 @@ fn master_exits_when_another_project_takes_its_name() {
     let hosts = Hosts::new();
     let (owner, catalog) = hosts.owner_with_catalog();
     let mut first = owner.start_registered("p");
+    // The catalog tells apart two projects with the same name only after it has switched to its
+    // newer command format.
     until_true("names are bound to projects", SOON, || {
         catalog.log().contains("new command version")
     });

@@ -301,8 +301,10 @@ fn a_site_downloads_a_large_input_from_its_url() {
     let mut rng = Rng::new(11);
     let mut contents = || Arc::new(rng.bytes(INPUT_BYTES as u64));
     let mut sent = 0;
-    // `expected_offsets` lists the start offsets of the HTTP requests. `from_master` is the number
-    // of bytes that the master has to send.
+    // Runs a task whose input is a URL. The web server answers the first request, from the
+    // submitter, with the whole file, and the site's requests with `later_responses`.
+    // `expected_offsets` lists where each request starts, so `[0, 0]` means one full download by
+    // each. `from_master` is the number of bytes that the master has to send to the site.
     let mut case = |file_contents: &Arc<Vec<u8>>,
                     later_responses: Vec<Page>,
                     expected_offsets: &[usize],

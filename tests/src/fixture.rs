@@ -82,7 +82,8 @@ impl Fixture {
         self.path("keys")
     }
 
-    /// Returns a string that occurs in the environment of this test's processes, and of no others.
+    /// Returns a string by which to find this test's processes: the temporary directory's path,
+    /// which occurs only in their environment.
     pub fn mark(&self) -> String {
         self.dir.path().display().to_string()
     }
@@ -157,7 +158,7 @@ impl Fixture {
 
 impl Drop for Fixture {
     fn drop(&mut self) {
-        // Sweep several times, to catch processes that are forked during a sweep.
+        // Repeat, to catch processes that are forked while others are being killed.
         for _ in 0..SWEEPS {
             proc::kill(&proc::with_mark(&self.mark()));
         }
@@ -386,6 +387,6 @@ fn build_binary() -> PathBuf {
         .expect("cargo names the program it has built")
 }
 
-/// How often to search for and kill leftover processes. The second sweep catches forks during the
-/// first, and the third is a safety margin.
+/// How many times to search for and kill leftover processes. The second round catches forks during
+/// the first, and the third is a safety margin.
 const SWEEPS: usize = 3;

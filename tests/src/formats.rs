@@ -42,6 +42,8 @@ fn assert_golden(name: &str, actual: &str) {
 #[test]
 fn exported_journals_keep_their_names() {
     let fixture = Fixture::new();
+    // Each role with its golden files. A name such as `2-submitted.1` gives the record type's
+    // number and name, and then its format version.
     let journals: [(&str, &[&str]); 3] = [
         (
             "master",

@@ -132,6 +132,7 @@ fn breach(case: &'static str, role: Role, bytes: &[&[u8]]) -> Violation {
 fn protocol_violations() -> Vec<Violation> {
     let (user, worker, foreman) = (Role::User, Role::Worker, Role::Foreman);
     let (hello, status) = (hello(), encoded(Status {}));
+    // A frame starts with a 4-byte length and a 2-byte type. Replace them in a valid frame.
     let long = [&(1_u32 << 31).to_le_bytes()[..], &status[4..]].concat();
     let unknown = [
         &4_u32.to_le_bytes()[..],
@@ -174,6 +175,7 @@ fn protocol_violations() -> Vec<Violation> {
 /// Returns frames with invalid output names. `RelPath` rejects these names, so they are patched
 /// into encoded frames.
 fn invalid_output_names() -> Vec<Violation> {
+    // Each row is a description, a valid name, and the invalid name that overwrites it.
     let cases = [
         ("an output outside the sandbox", "aa/escape", "../escape"),
         ("an absolute output", "a/etc/passwd", "//etc/passwd"),

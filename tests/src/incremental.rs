@@ -13,8 +13,8 @@ use muster_proto::rng::Rng;
 use crate::fixture::{Fixture, Ran, Running, finished};
 use crate::wait::{LONG, until_true};
 
-/// A rule whose output depends on its inputs, command and variable, and on any leftovers of an
-/// earlier run.
+/// A generated rule. Its output changes if its inputs, command or environment change. The rule
+/// appends to its output, so that leftovers of an earlier run also show in the result.
 #[derive(Clone)]
 struct Rule {
     name: u64,
@@ -126,6 +126,7 @@ fn edit(rng: &mut Rng, dir: &Path, rules: &mut Vec<Rule>) -> Option<String> {
         )
         .unwrap(),
         3 => add_rule(rng, rules),
+        // Delete the rule's output, or the file inside it if the output is a directory.
         4 => drop(
             fs::remove_file(output.join(format!("part{}", rules[index].version)))
                 .or_else(|_| fs::remove_file(output)),
@@ -134,6 +135,7 @@ fn edit(rng: &mut Rng, dir: &Path, rules: &mut Vec<Rule>) -> Option<String> {
         5 | 6 => fs::write(dir.join(format!("fail{name}")), "").unwrap(),
         7 => fs::write(dir.join(format!("kill{name}")), "").unwrap(),
         _ => {
+            // Put `notes` in the rule's directory. If the rule has none, the caller's write fails.
             return Some(format!("own{name}/notes"))
                 .filter(|_| rules[index].kind == 2)
                 .or(Some(format!("d{name}/notes")));
@@ -229,6 +231,7 @@ fn rule_may_create_its_own_output_directory() {
 #[test]
 fn concurrent_run_is_refused_and_memory_change_reruns_nothing() {
     let fixture = Fixture::new();
+    // The rule appends an empty line to `runs`, and blocks until the file `go` exists.
     let rules = "a:\n\techo >> runs; until [ -e go ]; do sleep 0.05; done; touch a\n";
     fixture.write("Makeflow", format!("MEMORY=10\n{rules}"));
     let first = Running::start(fixture.muster("makeflow"));
@@ -248,6 +251,7 @@ fn concurrent_run_is_refused_and_memory_change_reruns_nothing() {
     first.finish(LONG).ended_with(0);
     fixture.write("Makeflow", format!("MEMORY=1G\n{rules}"));
     fixture.run("makeflow", LONG).ended_with(0);
+    // One line means that the rule ran once.
     assert_eq!(fixture.read("runs"), "\n");
 }
 
@@ -256,6 +260,7 @@ fn a_cctools_makeflow_log_is_trusted_until_a_rule_is_edited() {
     let fixture = Fixture::new();
     fixture.write("a", "theirs");
     let timestamp = muster_transport::clock::wall_ms() * 1_000 + 1;
+    // A log from the original Makeflow, which says that `a` was created successfully.
     let log = format!(
         "# STARTED {timestamp}\n# FILE {timestamp} a 1 0\n{timestamp} 0 1 9 0 1 0 0 0 1\n# FILE {timestamp} a 2 6\n{timestamp} 0 2 9 0 0 1 0 0 1\n"
     );
@@ -278,6 +283,7 @@ fn legacy_workflow_keeps_its_number_format_until_cleaned() {
         r#"{"rules": [{"command": "touch t" + t, "outputs": ["t" + t]} for t in [1.0]]}"#,
     );
     fixture.write("Makeflow.makeflowlog", "# STARTED 1700000000000000\n");
+    // A workflow with an old log formats the number as `1.0`, and a fresh workflow as `1`.
     let run_and_list_outputs = |line: &str| {
         fixture.run(line, LONG).ended_with(0);
         ["t1.0", "t1"].map(|name| fixture.work().join(name).exists())

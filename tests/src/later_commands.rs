@@ -36,6 +36,7 @@ fn logs_and_explain_show_a_task_after_its_delivery() {
     fixture.run("wait all", SOON).ended_with(0);
 
     let logs = fixture.run("logs 1", SOON).ended_with(0);
+    // Only the last 64 KiB of the output are kept.
     assert!(logs.stdout.len() == 64 << 10 && logs.stdout.ends_with("\n100000\n"));
     assert!(
         logs.stderr.contains("wrote 588895 bytes"),
@@ -208,6 +209,7 @@ fn retry_of_an_older_run_never_overwrites_a_newer_result() {
         skipped.stdout.is_empty() && skipped.stderr.contains("a later run has succeeded"),
         "{skipped:?}"
     );
+    // Naming task 1 forces the retry, as task 3. Its output is saved as `fit.t3`, beside task 2's.
     assert_eq!(fixture.run("retry 1", SOON).ended_with(0).stdout, "3\n");
     fixture.run("wait last", SOON).ended_with(0);
 
@@ -221,6 +223,8 @@ fn retry_of_an_older_run_never_overwrites_a_newer_result() {
 fn master_keeps_inputs_needed_to_retry_a_dependent_task() {
     let fixture = Fixture::new();
     let _daemons = start(&fixture, "--output-cache 1K");
+    // Task 3 needs `a` from task 1, which does not succeed, and `b` from task 2. The master must
+    // keep `b` for the retry, although its 9,999 lines exceed the 1 KiB output cache.
     fixture.write("first", "exit 1");
     let go = fixture.work().join("go");
     for line in [
@@ -286,8 +290,9 @@ fn start<'a>(fixture: &'a Fixture, options: &str) -> [Daemon<'a>; 2] {
     [Daemon::worker(fixture, "w", &master.address(), 2), master]
 }
 
-/// Writes a four-step script that saves its progress. After step two it runs the command `stop`,
-/// unless the file `repaired` exists.
+/// Writes the script `steps`, which counts to four. Each step saves its number in `state`, and
+/// appends it to `trace` and to `ledger`, a file outside the sandbox. After step two the script
+/// runs the command `stop`, unless the file `repaired` exists.
 fn write_steps(fixture: &Fixture, stop: &str) {
     let (ledger, repaired) = (fixture.path("ledger"), fixture.work().join("repaired"));
     let (ledger, repaired) = (ledger.display(), repaired.display());

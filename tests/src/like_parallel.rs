@@ -71,6 +71,7 @@ fn compare(seed: u64) -> Verdict {
         "seed {seed}: {case:#?}: {stderr}"
     );
 
+    // `--sites=1` stands for the normal mode, in which tasks run in sandboxes.
     let verdicts = ["--in-place", "--sites=1"].map(|mode| {
         let mut muster = fixture.muster(&["run", "-q", "-k", "--workers=1", mode]);
         for output in case.outputs.iter().filter(|_| mode != "--in-place") {

@@ -44,6 +44,8 @@ fn the_output_of_a_task_can_be_read_while_it_runs_and_afterwards() {
 #[test]
 fn a_shell_opens_in_the_directory_of_a_running_and_of_a_failed_task() {
     let fixture = Fixture::new();
+    // The first task creates `here`, and runs until a shell in its directory creates `end`. The
+    // second task fails, and `--keep-failed` keeps its directory.
     let text = "export MUSTER_STATE=$PWD/state
         $MUSTER run -q 'touch here; until test -e end; do sleep 0.02; done' &
         until $MUSTER shell 1 test -e here 2> /dev/null; do sleep 0.05; done
@@ -53,5 +55,6 @@ fn a_shell_opens_in_the_directory_of_a_running_and_of_a_failed_task() {
         $MUSTER shell 2; echo $?";
     let result = finished(script(&fixture, text), SOON);
     assert!(result.stdout.starts_with("here\n"), "{result:?}");
+    // The failed task's file, its variable `CODE`, and the exit status for an unknown task.
     assert!(result.stdout.ends_with("partial\n7\n1\n"), "{result:?}");
 }

@@ -1,4 +1,7 @@
 //! Tests inputs that come from another task's outputs (`--input-from`) or from a site's storage.
+//!
+//! `--input-from 1:d=e` gives a task the output `d` of task 1 under the name `e`. Most expected
+//! outputs start with the new task's number, which `submit` prints.
 
 use muster_proto::TaskId;
 use muster_proto::outcome::MixedInput;
@@ -33,6 +36,7 @@ fn delivered_outputs_can_be_used_whole_in_part_or_renamed() {
         "ls e | wc -l; cat e/98 last r1 r2 T=300; ls | wc -l",
     )
     .ended_with(0);
+    // Task 3 counts 600 files in `e`, prints five files, and counts 5 entries in its directory.
     assert_eq!(result.stdout, "3\n600\n98\n99\none\ntwo\nwarm\n5\n");
     let missing = submit(&fixture, "--input-from 1:d/601", "true").ended_with(1);
     assert!(
@@ -65,6 +69,7 @@ fn modified_directory_is_passed_whole_but_only_changes_are_downloaded() {
         "ls e | wc -l; cat e/2 e/99 e/link e/new",
     );
 
+    // Task 3 counts 601 entries, and reads the original `2` instead of the user's edited copy.
     assert_eq!(result.ended_with(0).stdout, "3\n601\n2\n99\n1\nnew\n");
     assert_eq!(fixture.read("d/2"), "edited\n");
 }
@@ -174,6 +179,8 @@ fn readers_of_a_recomputed_output_get_its_new_bytes_and_a_warning() {
     let mut master = Daemon::master(&fixture, "p");
     let mut foreman = Daemon::foreman(&fixture, "a", &[master.address()]);
     let mut worker = Daemon::worker(&fixture, "w1", &foreman.address(), 1);
+    // Task 1 writes its own number to `x`. Task 2 waits for a worker with the feature `late`, while
+    // task 3 reads `x` at once. The site then loses `x`.
     submit(&fixture, "--output-at-site x", "echo $MUSTER_TASK_ID > x").ended_with(0);
     fixture
         .run("submit --feature late --input-from 1:x=y cat y", SOON)
@@ -196,6 +203,7 @@ fn readers_of_a_recomputed_output_get_its_new_bytes_and_a_warning() {
 
     let result = fixture.run("wait 2", SOON).ended_with(0);
 
+    // Task 4 recomputed `x`, so task 2 read other bytes than task 3 did.
     assert_eq!(result.stdout, "4\n");
     let warning = MixedInput {
         producer: TaskId(1),

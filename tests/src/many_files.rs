@@ -8,6 +8,7 @@ use crate::fixture::{Fixture, Ran, sh};
 use crate::wait::SOON;
 
 /// A worker mounts an overlay instead of copying inputs if the copies would exceed its cache.
+/// Unless the worker is root, the mount needs a user namespace.
 #[test]
 fn only_tasks_whose_copies_would_exceed_the_cache_get_a_user_namespace() {
     let is_root = rustix::process::geteuid().is_root();
@@ -24,6 +25,8 @@ fn only_tasks_whose_copies_would_exceed_the_cache_get_a_user_namespace() {
         let mut worker = Daemon::new(&fixture, "worker", line);
         worker.start();
         (0..400).for_each(|number| fixture.write(&format!("data/{number}"), "x".repeat(1_000)));
+        // The task prints its number of overlay mounts, and fakes a permission error. In a user
+        // namespace, that error makes Muster suggest `--overlay never`.
         let probe =
             sh("grep -c '^muster .* overlay ' /proc/self/mounts; echo 'not permitted' >&2; false");
         let run = |input: &str| fixture.run(format!("run --on p {input} -- {probe}"), SOON);
@@ -47,6 +50,7 @@ fn directory_from_another_task_keeps_its_permissions() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
+    // Counts the files and empty directories by mode. There are three different modes.
     let list = "find e -type f -printf '%m\\n' -o -empty -printf '%m\\n' | sort | uniq -c";
     let make =
         "mkdir -p e/s e/empty; for n in $(seq 300); do echo $n > e/s/$n; done; chmod 700 e/s/1";
@@ -203,6 +207,7 @@ fn status_reports_disk_used_by_per_slot_input_copies() {
 
     crate::wait::until("the status shows the size of the copies", SOON, || {
         let status = fixture.run("status", SOON).stdout;
+        // Four slots hold 12 MiB each.
         status.contains("keep 48").then_some(())
     });
 }

@@ -61,6 +61,8 @@ fn project_creator_owns_its_tasks_and_its_name() {
     bob.output("submit true");
 
     assert_eq!(eve.status("fold").unwrap()["owner"], "bob");
+    // `cancel` prints how many tasks it cancelled. Eve may not cancel Bob's task 2, but Bob owns
+    // the project and may cancel Eve's task 1.
     assert_eq!(eve.output("cancel --project fold 2"), "0\n");
     assert_eq!(bob.output("cancel 1"), "1\n");
     let name_conflict = eve
@@ -160,6 +162,7 @@ fn p7_expiring_certificates_warn_and_renew_from_a_restored_key() {
     owner.invite(&bob, "--role master --name bob");
     let _master = bob.start_registered("fold");
     owner.output(format!("key backup {}/backup", spare.home.display()));
+    // This master is the only process with the authority key, so nothing renews certificates now.
     key_master.kill();
     assert!(!bob.output("status").contains("warning"));
 
@@ -192,6 +195,7 @@ fn a_member_finds_replicas_that_were_added_after_it_joined() {
         host.start(name, format!("catalog start --name {name}"))
     });
     until_true("three replicas vote", SOON, || {
+        // The third voter is listed as the leader.
         home.output("catalog status").matches("voter").count() == 2
     });
     carol.output("projects");
@@ -266,6 +270,7 @@ fn nested_site_has_its_own_data_and_rules() {
         "{}",
         refused.stderr
     );
+    // The refused task must not be retried in a tight loop.
     let attempts = owner.status("p").unwrap()["tasks"]["attempts"].as_u64();
     assert!(attempts < Some(200), "{attempts:?}");
     fs::remove_file(owner.home.join("lab/site.toml")).unwrap();

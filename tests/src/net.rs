@@ -125,8 +125,9 @@ pub fn loopback_only_or_skip() -> Option<Vec<String>> {
         .arg("true")
         .output();
     let is_possible = probe.is_ok_and(|probe| probe.status.success());
-    // Some hosts, such as Ubuntu 24.04, forbid unprivileged user namespaces. `require_root` then
-    // makes `cargo xtask test` repeat the test as root.
+    // Some hosts, such as Ubuntu 24.04, forbid unprivileged user namespaces. If the probe fails for
+    // an ordinary user, `require_root` makes `cargo xtask test` repeat the test as root. If it
+    // fails even for root, the test is skipped.
     let case = "a host of its own";
     let is_last_try = (is_root || !is_possible) && require_root(case);
     if is_last_try && !is_possible {

@@ -11,8 +11,12 @@ use crate::fixture::{Fixture, sh};
 use crate::wait::{LONG, SOON, until_true};
 
 /// A Python script that installs a seccomp filter and then executes a program. The rule
-/// `FIRST-LAST=ERRNO` fails a range of system call numbers. The rule `namespaces` forbids creating
-/// namespaces.
+/// `FIRST-LAST=ERRNO` fails a range of system call numbers. The rule `namespaces` fails `unshare`
+/// (272), and `clone` (56) with any namespace flag (`0x7E020000`).
+///
+/// The filter is classic BPF. The opcodes `0x15`, `0x25`, `0x35` and `0x45` jump on `==`, `>`, `>=`
+/// and `&`. The result `0x00050000 | ERRNO` fails a call, and `0x7FFF0000` allows it. The two
+/// `prctl` calls are `PR_SET_NO_NEW_PRIVS` and `PR_SET_SECCOMP`.
 const FILTER: &str = r#"
 import ctypes, os, struct, sys
 rules, words = sys.argv[1].split(","), sys.argv[2:]
@@ -70,6 +74,7 @@ fn exercise_core_features(fixture: &Fixture) {
     foreman.kill_and_start();
     master.kill_and_start();
     let address = master.address();
+    // The eight tasks are numbered 3 to 10, after the two copy tasks.
     let ended = fixture.run(format!("wait --master {address} 3-10"), LONG);
     ended.ended_with(0);
 

@@ -67,6 +67,7 @@ fn joining_again_adds_a_role_unless_replace_is_given() {
     );
     fixture.write("token", invited.ended_with(0).stdout);
     let replaced = fixture.run(format!("join {keys} --token-file token --replace"), SOON);
+    // Without `--replace`, `join` lists the roles that the host keeps after "It stays".
     assert!(!replaced.ended_with(0).stdout.contains("It stays"));
 }
 
@@ -153,6 +154,7 @@ fn site_drain_covers_all_projects_and_lost_sites_can_be_forgotten() {
         run(&format!("wait --project {project} all")).ended_with(0);
     }
 
+    // A site cannot be forgotten while it is connected.
     run("site forget --project p nd").ended_with(1);
     foreman.leave();
     let is_lost = || run("status --project p").stdout.contains("site nd is lost");

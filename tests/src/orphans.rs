@@ -1,5 +1,6 @@
 //! Tests that no process outlives the command or worker that started it (guarantee W2). Each test
-//! ends the parent and searches `/proc` for survivors.
+//! ends the parent and searches `/proc` for survivors. It recognises its own processes by the
+//! fixture's mark, a unique string in their command line or environment.
 
 use std::time::Duration;
 
@@ -34,7 +35,7 @@ fn no_process_survives_a_killed_demo() {
     let mut demo = Running::start(fixture.muster("demo --rounds 1000"));
     until_true("the demo's federation works", SOON, || {
         let alive = proc::with_mark(&fixture.mark());
-        // Wait for all four workers and at least one task.
+        // Wait for all four workers and at least one task. The demo's tasks run `gomodel`.
         alive
             .iter()
             .filter(|alive| alive.line.contains(" worker "))

@@ -267,6 +267,7 @@ fn a_killed_receiver_resumes_its_transfer() {
     assert_eq!(result.stdout, fixture.sum_of("input"));
     let resent = relay.passed().down - before;
     assert!(
+        // Allow 1 MiB plus 1% of the file on top of the missing part.
         resent < missing + (1 << 20) + LARGE_BYTES / 100,
         "{resent} bytes"
     );
@@ -348,5 +349,5 @@ fn a_network_that_loses_and_reorders_changes_no_result() {
 /// Starts a proxy with adjustable faults in front of `master`.
 fn relay(master: &mut Daemon, seed: u64) -> UdpProxy {
     let target = master.address().parse().expect("an address");
-    UdpProxy::start(target, Rng::from_env_or(seed).below(u64::MAX)).expect("a relay")
+    UdpProxy::start(target, Rng::from_env_or(seed).below(u64::MAX)).expect("a proxy")
 }

@@ -1,5 +1,9 @@
 //! Tests multi-step pipelines: after any corrections, retries and resumes, each step must have read
 //! the latest result of the previous step (guarantee U2).
+//!
+//! Most tests use two steps. Task 1 runs the script `first` to write `a.mid`, and task 2 pipes that
+//! file through the script `second` into `a.out`. If two tasks deliver the same file, one copy gets
+//! its task's number as a suffix, as in `a.mid.t1`.
 
 use crate::daemon::Daemon;
 use crate::fixture::{Fixture, Ran, finished};
@@ -34,6 +38,7 @@ fn the_later_submit_gets_the_output_name_and_the_earlier_result_is_renamed() {
 #[test]
 fn a_retried_step_reads_the_latest_result_of_its_predecessor() {
     let rerun_first = format!("run {FIRST_STEP}");
+    // The columns are the two original scripts, and the commands to run after correcting them.
     for (first, second, repairs) in [
         ("exit 1", "cat", &[&rerun_first, "retry"][..]),
         ("echo old", "exit 1", &[&rerun_first, "retry"]),
@@ -63,6 +68,8 @@ fn a_retried_step_reads_the_latest_result_of_its_predecessor() {
 
 #[test]
 fn a_resume_keeps_a_retried_step_unless_its_predecessor_has_run_since() {
+    // The plain `retry` below repeats the steps as tasks 3 and 4, so `retry 3` reruns the first
+    // step.
     for (later, is_kept) in [(&[][..], true), (&["retry 3", "wait"], false)] {
         let fixture = Fixture::new();
         let _daemons = start(&fixture);
@@ -223,6 +230,7 @@ fn resume_detects_edited_inputs_of_in_place_tasks() {
 #[test]
 fn a_resume_reruns_a_script_that_changed_during_its_run() {
     let fixture = Fixture::new();
+    // The script overwrites itself while it runs.
     fixture.write("sim", "sleep 0.1; echo 'echo new' > sim; exit");
     let line = "run --in-place --resume-changed sh sim";
     succeed(&fixture, line);
@@ -232,6 +240,8 @@ fn a_resume_reruns_a_script_that_changed_during_its_run() {
 #[test]
 fn a_resume_notices_exported_variables_and_functions() {
     let fixture = Fixture::new();
+    // Each row sets the variable `T` and the exported bash function `step`. Empty output means that
+    // the task was skipped as unchanged.
     for (value, body, expected) in [
         ("1", "a", "a 1\n"),
         ("1", "a", ""),

@@ -31,6 +31,7 @@ impl<'a> Site<'a> {
         }
     }
 
+    /// Builds `muster pool ARGS` for this site. `args[0]` is the subcommand, such as `add`.
     fn command(&self, args: &[&str]) -> Command {
         let state_dir = self.foreman.state_dir().display().to_string();
         let site = ["--site", "campus", "--state-dir", &state_dir];
@@ -236,6 +237,7 @@ fn each_of_two_sites_starts_at_most_the_workers_that_the_tasks_need() {
     finished(fixture.muster(line), LONG).ended_with(0);
     let started = fs::read_to_string(&started).expect("a list");
     let count = started.lines().count();
+    // Each of the two sites may start up to one worker for each of the four tasks.
     assert!((4..=8).contains(&count), "{count} jobs for four tasks");
 }
 

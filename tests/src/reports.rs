@@ -38,6 +38,7 @@ fn the_pages_of_a_project_show_workers_that_leave_and_tasks_that_fail() {
         "{task}"
     );
     assert!(get(&address, "/tasks?state=failed").contains("/task?id=1"));
+    // Search for `w1 <i>lost`, and then for `"><b>`, which the page must escape.
     assert!(get(&address, "/tasks?words=w1+%3Ci%3Elost").contains("/task?id=1"));
     let no_matches = get(&address, "/tasks?words=%22%3E%3Cb%3E");
     assert!(!no_matches.contains("/task?id=1") && !no_matches.contains("<b>"));
@@ -113,6 +114,8 @@ fn a_run_leaves_a_report_whose_attempts_add_up() {
     );
     assert_eq!(fixture.read("done"), "1\n");
     let report = fixture.run("report last", SOON).ended_with(0).stdout;
+    // Each pair is a row's label and its number of attempts. Task 3 fails twice, so the four tasks
+    // make five attempts in total (`= assigned`).
     for row in [["results", "3"], ["failed", "1"], ["= assigned", "5"]] {
         let found = report.lines().any(|line| {
             line.contains(row[0]) && line.split_whitespace().any(|cell| cell == row[1])
@@ -192,6 +195,7 @@ fn a_master_knows_the_pools_of_its_sites() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let mut foreman = Daemon::foreman(&fixture, "campus", &[master.address()]);
+    // The worker's name marks it as a member of the pool `gpu`.
     let mut worker = Daemon::worker(&fixture, "muster-gpu-00beef-1", &foreman.address(), 2);
     until_true("the status has the pool", SOON, || {
         let status = fixture.run("status --project p --json", SOON).json_lines();

@@ -22,11 +22,13 @@ fn f8_a_site_finishes_its_reserve_across_a_restart_while_the_master_sleeps() {
     fixture.run("cancel --project p 12", SOON).ended_with(0);
 
     master.signal(Signal::STOP);
+    // Four tasks finish, and two more occupy the worker's slots, which makes six starts.
     (1..=4).for_each(|task| open_gate(&fixture, task));
     until_true("the reserve has started", LONG, || {
         ledger.starts().len() == 6
     });
     foreman.kill_and_start();
+    // All tasks run except the cancelled task 12.
     (5..=12).for_each(|task| open_gate(&fixture, task));
     until_true("the whole reserve has run", LONG, || {
         ledger.starts().len() == 11

@@ -42,6 +42,7 @@ fn repeated_restores_never_return_an_old_tasks_result() {
         let waited = fixture.run("wait --project p last", LONG).ended_with(0);
         assert_eq!(waited.stdout, format!("new{round}\n"));
     }
+    // Of the four tasks, only the one submitted after the second restore still exists.
     for lost in &numbers[..3] {
         assert!(lost.parse::<i32>().is_ok());
         assert_lost(&fixture, &format!("wait --project p {lost}"));
@@ -104,9 +105,9 @@ fn recreated_project_reports_former_tasks_as_lost() {
     submit(&fixture, "echo old");
     let waiting = Running::start(fixture.muster("run --on p --joblog log echo old"));
     until_true("the run has submitted its task", SOON, || submitted() == 2);
-    // The master must acknowledge the task of `muster run` before it is killed, or `muster run`
-    // would submit that task again. The status also counts unacknowledged tasks, so wait for a
-    // later submit to be acknowledged.
+    // If the master died before acknowledging the task of `muster run`, that command would submit
+    // it again. The status above does not prove the acknowledgement. Submits are acknowledged in
+    // order, so a later submit that succeeds does prove it.
     submit(&fixture, "echo later");
     master.kill();
     fs::remove_dir_all(master.state_dir().join("journal")).expect("the project is deleted");
@@ -159,6 +160,7 @@ fn a_workflow_adopts_no_task_whose_input_has_changed() {
         let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
         fixture.run("makeflow --on p", LONG).ended_with(0);
         assert_eq!(fixture.read("c"), "new");
+        // Both rules were submitted twice, and all four tasks have an outcome (`accounted`).
         let tasks = &fixture.status("--project p")["tasks"];
         assert!(
             tasks["submitted"] == 4 && tasks["accounted"] == 4,

@@ -39,6 +39,7 @@ fn pattern_warns_only_if_it_matches_in_no_task() {
         ("exec --sandbox", "2", ""),
     ] {
         let fixture = Fixture::new();
+        // Only the task with argument 2 matches the first pattern, and no task matches the second.
         let script = sh(&format!("[ {argument} != 2 ] || mkdir -p out/a/empty2"));
         let line = format!(
             "{command} --output out/*/empty{argument} --output **/*.none -- {script} {arguments}"
@@ -126,6 +127,7 @@ fn a_step_that_reads_the_output_of_a_failed_task_is_warned() {
             sh(&format!("echo part > out/{{}}; {final_command}"))
         )
     };
+    // Task `b` fails and leaves a partial `out/b`. The last argument is the expected exit status.
     assert!(!warns(&first("test {} = a"), 1));
 
     for line in [

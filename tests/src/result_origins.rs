@@ -14,6 +14,9 @@ use crate::wait::SOON;
 fn the_retry_of_a_foreign_task_replaces_no_file() {
     let fixture = Fixture::new();
     let (_daemons, address) = start(&fixture);
+    // The foreign task fails until `repaired` exists, and is then retried as task 3. By then, two
+    // of its three outputs exist here: `of-run` from a local task, and `of-program` from outside
+    // Muster.
     let repaired = fixture.work().join("repaired");
     let script = sh(&format!(
         "test -e {} && echo stale | tee of-run of-program > new",

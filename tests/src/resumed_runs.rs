@@ -10,6 +10,8 @@ use crate::wait::{SOON, until_true};
 fn u2_resume_refuses_tasks_that_another_command_is_running() {
     let fixture = Fixture::new();
     let line = |argument: &str| {
+        // Each run adds a line to `a.ran` or `b.ran`. Task `a` then blocks until the file `go`
+        // exists, while task `b` does not block.
         let script = "echo >> {}.ran; until [ {} = b -o -e go ]; do sleep 0.1; done";
         format!("run -q --in-place --resume '{script}' ::: {argument}")
     };
@@ -27,6 +29,7 @@ fn u2_resume_refuses_tasks_that_another_command_is_running() {
         refused.code != Some(0) && refused.stderr.contains("run 1 is still"),
         "{refused:?}"
     );
+    // One line means that task `a` ran once.
     assert_eq!(fixture.read("a.ran"), "\n");
     let run_details = fixture.run("runs 1", SOON).ended_with(0).stdout;
     assert!(
@@ -50,6 +53,7 @@ fn u2_absolute_paths_and_wildcard_matches_count_as_inputs() {
             reference.display()
         );
         fixture.write("a_1", "1");
+        // The columns are a file to write, its contents, and the expected `a.all` after a resume.
         for (name, text, expected) in [
             ("reference", "r", "r1"),
             ("reference", "s", "s1"),
@@ -61,7 +65,8 @@ fn u2_absolute_paths_and_wildcard_matches_count_as_inputs() {
             assert_eq!(fixture.read("a.all"), expected, "{options}");
         }
         assert_eq!(
-            fs::read_to_string(ledger).expect("a ledger"),
+            fs::read_to_string(ledger).expect("the log of runs"),
+            // Each run adds a line. There are three, because writing `other` causes no rerun.
             "\n\n\n",
             "{options}"
         );
@@ -73,6 +78,7 @@ fn u2_job_log_success_is_kept_only_if_its_outputs_exist() {
     let fixture = Fixture::new();
     fixture.write(
         "log",
+        // A job log in GNU parallel's format, in which `touch a` and `touch b` both succeeded.
         "1\tw\t0\t1\t0\t0\t0\t0\ttouch a\n2\tw\t0\t1\t0\t0\t0\t0\ttouch b\n",
     );
     fixture.write("a", "kept");

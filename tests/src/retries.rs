@@ -1,5 +1,7 @@
 //! Tests `muster retry` and automatic retries: which environment, files and resources a retried
 //! task gets.
+//!
+//! `muster retry` submits new tasks and prints their numbers, for example `5-8`.
 
 use crate::daemon::Daemon;
 use crate::fixture::{Fixture, finished, sh};
@@ -104,6 +106,8 @@ fn retry_ignores_the_failed_attempts_checkpoint() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
+    // Counts to three in the file `$1`. After 1 and 2 it exits with status 85, which tells Muster
+    // to take a checkpoint and restart the task.
     let steps =
         "n=$(($(cat $1 2>/dev/null || echo 0) + 1)); echo $n > $1; echo $n; [ $n = 3 ] || exit 85";
     fixture.write("steps", format!("{steps}; exit 1"));
@@ -128,6 +132,8 @@ fn retry_count_survives_a_master_restart() {
     let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
     let work = fixture.work();
     let script = format!(
+        // Each attempt appends one byte to `runs` and fails. The second attempt first creates
+        // `second`, and blocks until `go` exists.
         "cd {}; echo >> runs; [ -e first ] && touch second && until [ -e go ]; do sleep 0.05; done; touch first; exit 3",
         work.display()
     );
@@ -175,6 +181,7 @@ fn out_of_memory_retry_is_capped_at_the_eligible_workers_size() {
         SOON,
     );
 
+    // The retry of task 1 gets 75 MB, which is all that the only worker with `licence` has.
     assert_eq!(result.ended_with(0).stdout, "1\n75\n");
 }
 

@@ -63,7 +63,7 @@ fn list(top: &Path) -> Listing {
             };
             let name = path
                 .strip_prefix(top)
-                .expect("the path is below top")
+                .expect("the path is below the root")
                 .to_owned();
             listing.insert(name, entry);
         }
@@ -250,6 +250,7 @@ fn random_scripts_give_the_same_files_as_without_muster() {
         finished(command, SOON).ended_with(0);
         let actual = list(&sandbox);
         for (name, entry) in &original {
+            // A file that the script deleted in the sandbox must still be here, unchanged.
             let is_gone = !expected.contains_key(name);
             let expected_entry = expected.get(name).filter(|_| !is_gone).unwrap_or(entry);
             assert_eq!(

@@ -23,6 +23,8 @@ fn utf_16(text: &str) -> Vec<u8> {
 #[test]
 fn edited_job_log_is_parsed_or_rejected() {
     let fixture = Fixture::new();
+    // Each task appends its argument to `ran`, and only `b` fails. So a log that is parsed makes
+    // `b` run again, while a rejected log runs nothing and stays unchanged.
     fixture.write("step", "echo $1 >> ran; test $1 != b\n");
     let run = |options: &str| {
         fixture.write("ran", "");
@@ -63,6 +65,7 @@ fn edited_job_log_is_parsed_or_rejected() {
 fn sand_finds_the_same_overlaps_in_every_fasta_variant() {
     let (fixture, mut rng) = (Fixture::new(), Rng::new(1));
     let genome = String::from_iter((0..1_400).map(|_| *rng.pick(&['A', 'C', 'G', 'T'])));
+    // Six reads of 400 bases start 200 bases apart, which gives five overlaps between neighbours.
     let fasta = |name: fn(usize) -> String| {
         String::from_iter(
             (0..6).map(|index| format!(">{}\n{}\n", name(index), &genome[200 * index..][..400])),
@@ -121,6 +124,7 @@ fn allpairs_handles_duplicate_entries_and_multiline_results() {
         fixture.read(name)
     };
     let full_table = table("whole.csv", "");
+    // `sort` prints `a` and `c` for three pairs: (a, c) twice, and (c, a) once.
     assert_eq!(full_table.matches("\"a\nc\"").count(), 3, "{full_table}");
     assert!(
         !full_table.contains(",,") && !full_table.contains(",\r"),
@@ -132,6 +136,7 @@ fn allpairs_handles_duplicate_entries_and_multiline_results() {
 #[test]
 fn a_wavefront_without_all_its_borders_fails() {
     let fixture = Fixture::new();
+    // Each line has two coordinates and a value. These three cells suffice only for cell (1, 1).
     fixture.write("borders", "0 0 0\n0 1 0\n1 0 0\n");
     let failed = fixture
         .run("wavefront echo 2 2 borders cells", LONG)

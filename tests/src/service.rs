@@ -166,6 +166,7 @@ fn install_applies_changes_and_rolls_back_on_failure() {
     assert!(!host.run("service list").stdout.contains("muster-master-p"));
 
     let installed = install("--listen 127.0.0.1:0").ended_with(0);
+    // `service install` must warn about an unoptimised build exactly when `muster sim` does.
     let simulated = host.run("sim chaos --seeds 0");
     assert_eq!(
         installed.stderr.contains("unoptimised build"),
@@ -184,6 +185,7 @@ fn install_applies_changes_and_rolls_back_on_failure() {
     host.run("service restart muster-master-p").ended_with(0);
 
     assert!(first.is_some() && before.is_some() && host.service_pid() != before);
+    // The failed install was rolled back, so the limit of two open tasks still applies.
     let refused = host.run("submit true ::: 1 2 3");
     assert!(refused.stderr.contains("--max-open-tasks"), "{refused:?}");
     host.run("service remove muster-master-p").ended_with(0);

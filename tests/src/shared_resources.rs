@@ -7,8 +7,8 @@ use crate::daemon::Daemon;
 use crate::fixture::{Fixture, finished};
 use crate::wait::LONG;
 
-/// Returns a script that briefly holds one of `count` locks named `dir.N`, and prints that name.
-/// The script fails if all locks are taken.
+/// Returns a script that briefly holds one of `count` locks, and prints its name. The locks are
+/// directories named `PREFIX.1`, `PREFIX.2` and so on. The script fails if all locks are taken.
 fn lock_script(dir: &str, count: u32) -> String {
     format!(
         "for n in $(seq {count}); do mkdir {dir}.$n 2> /dev/null || continue; \
@@ -93,6 +93,7 @@ fn fractional_requests_share_a_gpu() {
         &format!("--master {master} --gpus 0.5"),
         &lock_script(&dir, 2),
     );
+    // GPUs 4 and 6 each had two tasks at once.
     assert_eq!(locks, ["gpu4.1", "gpu4.2", "gpu6.1", "gpu6.2"]);
 }
 
@@ -124,7 +125,8 @@ fn several_mpi_programs_run_at_once_and_none_is_bound_to_cores() {
     let _worker = Daemon::worker_with(&fixture, "w", &master, 8, &environment);
     let ranks = fixture.path("ranks");
     // Each MPI rank waits until all eight have started, which shows that the four tasks run at
-    // once.
+    // once. It then prints the number of started ranks (8), its thread limit (the task's 2 cores,
+    // not the worker's 64), and the CPUs that it may use.
     let script = format!(
         "echo {{}} >> {0}; for n in $(seq 600); do [ $(wc -l < {0}) -lt 8 ] || break; sleep 0.1; done; \
          echo $(wc -l < {0}) ${{OPENBLAS_NUM_THREADS:-$OMP_NUM_THREADS}} $(grep Cpus_allowed_list /proc/self/status)",

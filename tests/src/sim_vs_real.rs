@@ -75,9 +75,11 @@ fn a_sweep_over_a_job_log_lists_the_tasks_of_each_simulation() {
         .run("sim run s.toml --set cores=1,2 --seeds 2 --csv out", SOON)
         .ended_with(0);
 
+    // The note about the job log's `Starttime` column appears once, not once per simulation.
     assert_eq!(result.stderr.matches("Starttime").count(), 1, "{result:#?}");
     let table = fixture.read("out/tasks.csv");
     let lines = Vec::from_iter(table.lines());
+    // A header, and three tasks for each of four simulations (two core counts times two seeds).
     assert_eq!(lines.len(), 1 + 3 * 4, "{table}");
     assert!(
         lines[0].ends_with(
@@ -181,6 +183,7 @@ fn sim_from_includes_slots_and_dependencies() {
     }
     let scenario = fixture.run("sim from p", SOON).ended_with(0).stdout;
     std::fs::write(fixture.work().join("p.toml"), &scenario).expect("a file");
+    // On two cores, four one-second tasks and their successor need 3 s. With more workers, 2 s.
     for (changes, rounds) in [("", 3.0), ("--set total_workers=9", 2.0)] {
         let report = fixture
             .run(format!("sim run p.toml --json {changes}"), SOON)

@@ -1,5 +1,6 @@
 //! Tests reading inputs from a site's storage (a directory or an object store), and writing outputs
-//! to it with `--output-to`. The tests inspect the storage directly. The prefixes `x12_` and `u2_`
+//! to it with `--output-to`. For example, `nd:results/x` is the file `x` in the storage that the
+//! site `nd` calls `results`. The tests inspect the storage directly. The prefixes `x12_` and `u2_`
 //! refer to `docs/reference/guarantees.md`.
 
 use std::fs;
@@ -80,6 +81,7 @@ fn failed_write_is_retried_without_rerunning_the_task() {
         run(&format!("submit {}", task(name)), 0);
     }
     storage_site.leave();
+    // Restart the site with read-only storage, so that the tasks run but their writes fail.
     let mut storage_site = site(&fixture, "nd", &master.address(), "--data results=results");
     let mut first = worker(&fixture, "nd", &storage_site.address());
     run("wait all", 1);
@@ -94,6 +96,7 @@ fn failed_write_is_retried_without_rerunning_the_task() {
     wait_for_site(&fixture, "nd", "no such file");
     let _worker = worker(&fixture, "nd", &storage_site.address());
 
+    // Repeat the three writes in three ways: by waiting, by resuming and by retrying.
     run("wait 1", 0);
     run(&format!("run --on p --resume-failed {}", task("b")), 0);
     run("retry", 0);
@@ -103,6 +106,7 @@ fn failed_write_is_retried_without_rerunning_the_task() {
         assert_eq!(fixture.read(&format!("results/{name}")), "made\n");
         run(&format!("run --on p --resume-changed {}", task(name)), 0);
     }
+    // Each run adds one line, so each of the three tasks ran only once.
     assert_eq!(fixture.read("ledger"), "\n\n\n");
 }
 
@@ -163,6 +167,8 @@ fn u2_a_resume_repeats_the_tasks_whose_outputs_have_left_the_storage() {
             format!("run --on p -k {option} --output-to o=nd:results/{{}}/o {script} ::: {names}");
         fixture.run(line, LONG)
     };
+    // Each task is named after what happens to its stored output. Another task overwrites
+    // `replaced`, the user changes `edited`, and `copied` is rewritten with the same bytes.
     let resume = |option: &str| run(option, "first", "kept deleted replaced edited copied");
     resume("").ended_with(0);
 
@@ -410,6 +416,8 @@ fn x12_objects_bypass_the_master_despite_crashes() {
         || files_below(&fixture.work().join("s3/bucket/out")).len(),
         0,
     );
+    // After each fifth of the tasks, crash one process: the worker and the foreman of site `a`, and
+    // then those of site `b`.
     for step in 1..=5 {
         until_true("more objects are written", LONG, || {
             master_bytes = stored_bytes(&master).max(master_bytes);
@@ -465,9 +473,9 @@ fn writable_site<'a>(fixture: &'a Fixture, parent: &str) -> Daemon<'a> {
     foreman
 }
 
-/// Waits until `site` is connected, by repeating an invalid submit until the error contains
-/// `reason`. For "no such file", the submit has a missing input. For any other reason, it has an
-/// output that the site's rules forbid.
+/// Waits until the master can reach `site`, by repeating an invalid submit until the site itself
+/// rejects it with `reason`. For "no such file", the submit has a missing input. For any other
+/// reason, it has an output that the site's rules forbid.
 fn wait_for_site(fixture: &Fixture, site: &str, reason: &str) {
     let option = if reason == "no such file" {
         "--input "

@@ -10,8 +10,9 @@ const TOO_DEEP: &str = "limit of 64 levels of nested workflows";
 #[test]
 fn a_huge_array_is_submitted_a_window_at_a_time() {
     let fixture = Fixture::new();
-    // Long command lines shrink the window to its minimum of 2000 tasks. One further batch of 2000
-    // tasks may be submitted beyond the window.
+    // Task 2500 fails and stops the run, by which time only a few thousand of the billion tasks may
+    // have been submitted. The long command line shrinks the window of unfinished tasks to its
+    // minimum of 2000, and one further batch of 2000 may be submitted beyond it.
     let script = sh("echo {}; [ {} != 2500 ]");
     let line = format!(
         "run -q -k --resume --joblog log --max-fails 0 --array 1-5,6-1000000000 -- {script} {}",
@@ -46,7 +47,8 @@ fn workflows_nest_64_deep_here_and_at_workers() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let _worker = Daemon::worker(&fixture, "w1", &master.address(), 1);
-    // Use `listdir`, so that Muster cannot determine the depth before the rules run.
+    // The workflow nests itself `n` times. It uses `listdir`, so that Muster cannot determine the
+    // depth before the rules run.
     let workflow = r#"{"define": {"here": listdir(".")}, "rules":
         [{"workflow": "w.jx", "args": {"n": n - 1}, "outputs": ["out"]} for i in [0] if n > 0] +
         [{"command": "echo deep > out", "outputs": ["out"]} for i in [0] if n == 0]}"#;

@@ -62,9 +62,10 @@ fn m15_a_waiting_run_gets_all_results_although_each_primary_loses_its_disk() {
     let mut pair = start(&hosts);
     let (owner, losses, tasks) = (&pair.owner, if is_soak() { 5 } else { 2 }, 120);
     (1..=tasks).for_each(|n| owner.write(&format!("{n}.in"), &format!("input {n}\n")));
-    // Release the tasks in batches through `gate` files, so that each primary is killed with
-    // waiting, running and finished tasks. A task picks its gate from the number of completed
-    // tasks, because tasks may start out of order.
+    // Release the tasks in batches, so that each primary is killed with waiting, running and
+    // finished tasks. With batches of 40, a task waits for the file `gate0` if fewer than 40 tasks
+    // have run, for `gate1` if fewer than 80 have, and so on. The gate does not depend on the
+    // task's number, because tasks may start out of order.
     owner.write("runs", "");
     let (home, batch_size) = (owner.home.display(), tasks / (losses + 1));
     let script = format!(
@@ -83,7 +84,8 @@ fn m15_a_waiting_run_gets_all_results_although_each_primary_loses_its_disk() {
         let (host, master) = (&pair.hosts[loss % 2], &mut pair.masters[loss % 2]);
         master.kill();
         fs::remove_dir_all(host.master_dir("p")).unwrap();
-        // This status request blocks until the standby has taken over.
+        // This status request blocks until the standby has taken over. The project's epoch starts
+        // at 1, and each takeover adds one.
         assert_eq!(owner.status("p").unwrap()["epoch"], loss + 2);
         *master = host.start("p", "master --project p --standby");
         wait_for_state(owner, "in_sync");

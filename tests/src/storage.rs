@@ -59,6 +59,7 @@ fn undelivered_output_survives_a_master_restart() {
     numbers.sort_unstable();
     assert_eq!(
         (stdout.len(), numbers),
+        // Each of the 400 tasks printed its number, padded to 4,000 bytes.
         (1_600_000, Vec::from_iter(1..=400))
     );
 }
@@ -176,6 +177,7 @@ fn a_resume_repeats_a_task_whose_output_a_power_cut_has_damaged() {
 #[test]
 fn the_temporary_directory_of_a_task_outlasts_a_logout() {
     let fixture = Fixture::new();
+    // A logout deletes `XDG_RUNTIME_DIR`. The task imitates that, and then writes to `$TMPDIR`.
     let runtime = tempfile::tempdir_in("/tmp").expect("a directory");
     let line = format!(
         "run 'rm -r {}; touch $TMPDIR/part'",

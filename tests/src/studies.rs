@@ -1,5 +1,8 @@
 //! Tests that `run`, `submit`, `wait` and `retry` work together when a user corrects and repeats
 //! steps (guarantee U2). Randomized tests are in `crates/python/tests/test_reruns_model.py`.
+//!
+//! The selector `last` means the tasks of the latest `muster submit`. The selector `here` means the
+//! tasks of the latest `submit` or `run --on` in the current directory.
 
 use std::fs;
 
@@ -29,6 +32,7 @@ fn unsaved_result_is_saved_later_without_rerunning() {
                 fixture.work().join("ledger").display()
             ),
         );
+        // A directory at `out/b` prevents the output `b` from being saved.
         fixture.write("out/b/in the way", "");
         let task = "--output-dir out --output a --output b sh s";
 
@@ -44,6 +48,7 @@ fn unsaved_result_is_saved_later_without_rerunning() {
         assert!(failed.stderr.contains("could not be saved"), "{failed:?}");
         assert_eq!(
             ["out/a", "out/b", "ledger"].map(|name| fixture.read(name)),
+            // The single line in `ledger` shows that the task ran once.
             ["made\n", "made\n", "\n"],
             "{second}"
         );
@@ -65,6 +70,7 @@ fn a_script_of_submits_repeats_only_the_changed_chain() {
     };
     fixture.write("a", "a");
     fixture.write("b", "b");
+    // Each submit prints the numbers of its new tasks, so an unchanged repeat prints nothing.
     assert_eq!([script(), script()], ["1-2\n3-4\n", ""]);
 
     fixture.write("b", "new");
@@ -104,6 +110,7 @@ fn last_selector_explains_itself_and_commands_are_shown_with_bash() {
 fn a_resume_applies_its_limit_to_the_tasks_that_still_wait() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
+    // `mkdir` fails if two tasks run at the same time.
     let task = "--in-place 'mkdir lock && sleep 0.1 && rmdir lock && echo {}' ::: 1 2 3";
     for options in ["-j 3", "-j 1 --resume"] {
         fixture
@@ -178,6 +185,7 @@ fn here_selector_includes_tasks_that_a_resume_skipped() {
     };
     fixture.write("a", "a");
     fixture.write("b", "b");
+    // Only `submit` prints the numbers of its new tasks. Tasks 1, 2 and 5 belong to `run`.
     assert_eq!([script(), script()], ["3-4\n", ""]);
 
     fixture.write("a", "new");
@@ -193,6 +201,8 @@ fn explain_accepts_the_task_names_that_a_resumed_run_has_reported() {
     fixture.run(line, SOON).ended_with(1);
 
     let report = fixture.run(line, SOON).ended_with(1).stderr;
+    // The resume ran only `second` and `third`, as `t1` and `t2`. A plain `2` still means the
+    // second argument.
     let [by_name, by_position] =
         ["t2", "2"].map(|task| fixture.run(format!("explain {task}"), SOON).ended_with(0));
 

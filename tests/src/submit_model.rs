@@ -46,12 +46,14 @@ struct Execution {
     input: String,
 }
 
+/// A random sequence of user actions, and the model that predicts their effects.
 struct Sequence<'a> {
     fixture: &'a Fixture,
     rng: Rng,
     /// The seed and the steps so far, for failure messages.
     steps: String,
     runs: u64,
+    /// The current contents of each task's input file.
     inputs: BTreeMap<Identity, String>,
     undelivered: Vec<Execution>,
     delivered: Vec<Execution>,
@@ -80,8 +82,8 @@ impl<'a> Sequence<'a> {
         for directory in DIRECTORIES {
             let (ledger, hold) = (fixture.path("ledger"), fixture.path("hold-"));
             let (ledger, hold) = (ledger.display(), hold.display());
-            // The script first writes `half` to its output, so that a failed task leaves a partial
-            // result.
+            // The script logs its start in `ledger`, and blocks while the file `hold-NAME` exists.
+            // It then writes `half` to its output, so that a failed task leaves a partial result.
             let script = format!(
                 "echo {directory}$1 >> {ledger}\nwhile [ -e {hold}$1 ]; do sleep 0.05; done\n\
                  echo half > $1.out\n! grep -q bad $1 && cp $1 $1.out\n"
@@ -146,9 +148,8 @@ impl<'a> Sequence<'a> {
         self.await_ends(started);
     }
 
-    /// Runs `muster run --resume-changed`. `held` optionally names a task at which to simulate an
-    /// interruption. If that task has to run, it is blocked, and the command is killed while
-    /// waiting for it.
+    /// Runs `muster run --resume-changed`. If `held` names a task that has to run, simulates an
+    /// interruption: holds that task back, and kills the command while it waits for the task.
     fn resume(&mut self, directory: &'static str, held: Option<&str>) {
         self.wait();
         let is_current = |name: &&'static str| {
@@ -194,6 +195,7 @@ impl<'a> Sequence<'a> {
     fn retry(&mut self) {
         self.wait();
         fs::write(self.fixture.path("ledger"), "").expect("a ledger");
+        // `muster retry` skips a failure if a later run of the same task has succeeded.
         let is_superseded = |old: &Execution| {
             let mut later = self
                 .delivered

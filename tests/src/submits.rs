@@ -13,6 +13,8 @@ use crate::wait::{LONG, SOON, until_true};
 #[test]
 fn resume_adopts_only_unchanged_tasks() {
     let first = "--env V=old --input s 'sh s {}' ::: a/in";
+    // The columns are the resumed command, new contents for the script `s`, the expected output,
+    // and the total number of submitted tasks: 1 if the task is adopted, 2 if it is replaced.
     for (second, edit, expected, submitted) in [
         (first, None, "old a\n", 1),
         (
@@ -66,6 +68,9 @@ fn resume_adopts_only_unchanged_tasks() {
 
 #[test]
 fn resume_ignores_login_variables_and_waits_for_replaced_tasks() {
+    // With `V=old` the task blocks until `go` exists. Resuming with `V=new` replaces it, and the
+    // old task's late write of `partial` must not overwrite the new result. A change of
+    // `KRB5CCNAME`, which differs at each login, does not replace the task.
     let script = "trap 'sleep 1; echo partial > out; exit 1' TERM; echo start >> ran; \
                   [ $V = new ] || until [ -e go ]; do sleep 0.05; done; echo complete > out";
     for (value, starts) in [("old", "start\n"), ("new", "start\nstart\n")] {
@@ -189,6 +194,7 @@ fn retry_keeps_its_row_when_the_table_changes() {
         fixture.write(&format!("{name}.in"), name);
     }
     fixture.write("t.csv", "f,n\nx,1\ny,1\nz,1\n");
+    // Only row `y` fails. It then moves from the second row of the table to the first.
     fixture.write("s", "cat in; ! grep -q y in");
     run("submit --project p --from-csv t.csv --input {f}.in=in sh s {n}").ended_with(0);
     run("wait --project p last").ended_with(1);

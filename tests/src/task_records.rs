@@ -34,7 +34,9 @@ fn killed_remote_run_resumes_without_repeating_tasks() {
     let mut master = Daemon::master(&fixture, "p");
     let address = master.address();
     let _worker = Daemon::worker(&fixture, "w1", &address, 2);
-    // The tasks wait until the command that submitted them is gone.
+    // The tasks block until the file `gone` exists, which the script creates after killing the
+    // first run. The script then prints the resume's output (1 to 6), the tasks that ran (1 to 6,
+    // once each), and the number of job log entries (6).
     let text = "set -- run -q --in-place --master $MASTER --joblog log
         task='until test -e gone; do sleep 0.02; done; echo {} >> ran; echo {}'
         $MUSTER \"$@\" \"$task\" ::: 1 2 3 4 5 6 &
@@ -80,6 +82,8 @@ fn killed_local_run_repeats_at_most_one_task_per_slot() {
         .lines()
         .map(|line| line.parse().expect("a count"))
         .collect();
+    // The first four counts are distinct job log entries, all job log entries, output files and
+    // printed lines. The fifth counts executions, of which each of the four slots may repeat one.
     assert_eq!(counts[..4], [600; 4], "{result:?}");
     assert!((600..=604).contains(&counts[4]), "{result:?}");
 }
@@ -94,6 +98,8 @@ fn failed_tasks_are_listed_after_a_crash_and_retried_once() {
         $MUSTER wait last --master $MASTER 2> /dev/null; echo $?
         $MUSTER wait last --master $MASTER; echo $?
         $MUSTER wait --master $MASTER; echo $?";
+    // Tasks 2 and 4 fail, so `wait last` exits with status 1 both times. A plain `wait` then has no
+    // undelivered task, and exits with status 0.
     assert_eq!(run(&fixture, &address, text).stdout, "1-4\n1\n1\n0\n");
     // Replace the worker, so that the test need not wait for it to notice the master's restart.
     drop(worker);
@@ -109,7 +115,9 @@ fn failed_tasks_are_listed_after_a_crash_and_retried_once() {
         .collect();
     assert_eq!(exit_codes, ["2 3", "4 4"]);
     assert_eq!(listed[0]["command"], "bash -c 'test -e good || exit 3'");
-    // Retry from another directory. The tasks must still use the files of the original directory.
+    // Retry from another directory. The tasks must still use the files of the original directory,
+    // so they succeed as tasks 5 and 6. The second `retry` has nothing to do. The output of task 7
+    // is discarded, so `ls` prints nothing.
     let text = "touch good; mkdir other; cd other
         $MUSTER retry failed --master $MASTER
         $MUSTER wait last --master $MASTER; echo $?
@@ -149,6 +157,9 @@ fn failed_tasks_run_again_with_the_files_that_the_master_has_kept() {
         $MUSTER explain 1-3 --master $MASTER | grep -c 'exit code 1'
         $MUSTER status --master $MASTER --tasks state=failed --csv | tail -n +2 | cut -d, -f 1,11,13";
     let result = run(&fixture, &address, text);
+    // The submits print `1` and `2-3`. Task 1 is retried as task 4 and writes `one`, which leaves
+    // two failures. They are retried as `5-6`, and print 2 and 3. `explain` still shows 3 failures.
+    // The CSV rows give each failed task, its category and its retry.
     let expected = "1\n2-3\n4\none\n\"failed\":2\n5-6\n2\n3\n3\n1,fold,4\n2,sh,5\n3,sh,6\n";
     assert_eq!(result.stdout.replace('\r', ""), expected, "{result:?}");
 }

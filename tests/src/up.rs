@@ -60,6 +60,7 @@ fn up_restarts_services_that_run_another_build() {
     let second = host.finish(other).ended_with(0);
     host.run("down").ended_with(0);
 
+    // The two services are the master and the foreman.
     assert_eq!(first.stdout.matches("(started)").count(), 2, "{first:?}");
     assert_eq!(
         second.stdout.matches("(restarted)").count(),
@@ -121,6 +122,7 @@ fn repeated_up_restarts_only_dead_services() {
     assert!(again.stdout.contains("(unchanged)"), "{again:?}");
     assert_eq!(service_pids(&host), before);
 
+    // Index 0 is the foreman, and index 1 is the master.
     kill_process(before[0], Signal::KILL).expect("the foreman runs");
     until_true("the killed service has exited", SOON, || {
         service_pids(&host).len() == 1

@@ -42,6 +42,7 @@ fn a_rule_runs_again_if_its_input_has_changed_while_it_ran() {
     let fixture = Fixture::new();
     fixture.write(
         "Makeflow",
+        // In its first run, the rule overwrites its own input after reading it.
         "b: a\n\tcat a > b; grep -q later a || printf later > a\n",
     );
     fixture.write("a", "one");
@@ -193,6 +194,8 @@ fn a_rule_sees_what_the_user_has_put_into_its_directory() {
         fixture.write("Makeflow", "d:\n\tmkdir -p d; touch d/x\n");
         fixture.run("makeflow", LONG).ended_with(0);
         fixture.write("d/settings", "mine\n");
+        // The rule either names the file in its command, or declares it and reads it through a
+        // pattern.
         let read = if declared.is_empty() {
             "d/settings"
         } else {
@@ -232,6 +235,7 @@ fn wrappers_and_variables_reach_the_rules_of_nested_workflows() {
     let fixture = Fixture::new();
     fixture.write("inner", "m:\n\tprintenv V W X > m\nb: m\n\tcp m b\n");
     let mut last_script = "";
+    // Each row changes one value: the exported `V`, the wrapper's `W`, or the wrapper script's `X`.
     for [variable, wrapper, script] in [
         ["1", "1", "1"],
         ["2", "1", "1"],
@@ -296,6 +300,7 @@ fn leftover_rule_process_is_killed_even_after_an_edit() {
     let fixture = Fixture::new();
     fixture.write(
         "Makeflow",
+        // The rule writes its PID to the file `pid`, and sleeps.
         "b:\n\techo \\$\\$ > new; mv new pid; exec sleep 600\n",
     );
     let mut killed = Running::start(fixture.muster("makeflow"));
@@ -307,6 +312,7 @@ fn leftover_rule_process_is_killed_even_after_an_edit() {
     });
     killed.child().kill().expect("makeflow is running");
     killed.child().wait().expect("the system call succeeds");
+    // The new rule reads the old process's command line, so `b` is empty if that process is gone.
     fixture.write("Makeflow", "b:\n\tcat /proc/`cat pid`/cmdline > b; true\n");
     assert_eq!(make(&fixture), "");
 }
@@ -349,6 +355,8 @@ fn tables_are_computed_again_after_their_data_have_changed() {
         fixture
             .run("wavefront ./add 1 1 borders cells", LONG)
             .ended_with(0);
+        // `BITWISE` gives 0 while `x` equals `y`, and 1 after `y` has changed. The wavefront's only
+        // cell is the sum of its three border cells.
         let pairs = fixture.read("pairs");
         assert!(pairs.contains(&format!("x\ty\t{}\n", value - 1)), "{pairs}");
         assert_eq!(pairs.lines().count(), 4);

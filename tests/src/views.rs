@@ -78,8 +78,9 @@ fn running_task_ids(owner: &Host<'_>) -> BTreeSet<u64> {
         .collect()
 }
 
-/// Fills each worker with a four-core task and then with one-core tasks. Returns the ids of the
-/// running tasks.
+/// Submits 2 four-core tasks and 20 one-core tasks, and returns the ids of the 5 that run. The
+/// worker at `campus` runs two tasks (4 + 1 cores), and the worker at `lab` runs three (4 + 1 + 1).
+/// The other 17 tasks are queued.
 fn fill_workers(federation: &Federation<'_>) -> BTreeSet<u64> {
     let owner = &federation.owner;
     submit_gated(owner, "--cores 4 --array 1-2");
@@ -173,6 +174,7 @@ fn check_pages(pages: &Pages) {
         overview.contains(r#"aria-label="5 running""#) && overview.contains("11 of 11"),
         "{overview}"
     );
+    // Each of the three submits has a progress bar.
     assert_eq!(overview.matches(r#"role="progressbar""#).count(), 3);
     assert!(
         pages
@@ -194,6 +196,7 @@ fn check_pages(pages: &Pages) {
 fn an_observer_gets_events_history_and_failures_also_after_a_restart() {
     let hosts = Hosts::new();
     let mut federation = start(&hosts);
+    // Tasks 1 to 3 fail, and the other nine succeed.
     let script = sh("sleep 0.5; [ {} -gt 3 ] || { echo no file {} >&2; exit 3; }");
     federation
         .owner
@@ -242,6 +245,7 @@ fn an_observer_gets_events_history_and_failures_also_after_a_restart() {
     });
     observer.output("timeline p -o trace.json");
     let trace = fs::read_to_string(observer.home.join("trace.json")).unwrap();
+    // The trace has one duration event (phase `X`) for each of the 13 tasks.
     assert_eq!(trace.matches(r#""ph":"X""#).count(), 13);
     assert!(observer.output("report p").contains("no file"));
 }
@@ -372,6 +376,7 @@ fn cancellations_are_not_losses_and_retries_count_as_submitted() {
 
     assert_eq!(owner.status("p").unwrap()["losses"], json!({}));
     assert!(!owner.output("events p").contains("attempt_repeated"));
+    // The report counts the 22 original tasks and their 22 retries.
     let page = owner.home.join("report.html");
     until_true("the report has all tasks", SOON, || {
         owner.output(format!("report p -o {}", page.display()));

@@ -37,6 +37,7 @@ pub fn pass(time: Duration) {
     std::thread::sleep(time);
 }
 
+/// Converts to Muster's own duration type, which counts microseconds.
 pub fn span(time: Duration) -> Span {
     Span(u64::try_from(time.as_micros()).unwrap_or(u64::MAX))
 }

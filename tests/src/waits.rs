@@ -1,5 +1,8 @@
 //! Tests `muster wait`: which results it collects, where it puts them, and that it exits with
 //! status 0 only if every selected task succeeded (guarantee M12).
+//!
+//! The last argument of the helper `run` is the expected exit status: 1 for a failure, 2 for a
+//! usage error, and 4 for a timeout.
 
 use std::fs;
 
@@ -36,6 +39,7 @@ fn a_failure_is_reported_and_retried_without_the_event_log() {
     fixture.write("job", "exit 3");
     run(&fixture, "submit --wait sh job", 1);
     assert!(master.leave().success());
+    // Replace the event log with one that does not mention the task.
     let log = master.state_dir().join("events.jsonl");
     fs::write(log, "{\"event\":\"later\",\"lsn\":1000}\n").expect("the event log is overwritten");
     master.start();
@@ -55,6 +59,7 @@ fn a_failure_collected_by_a_killed_wait_fails_the_next_wait() {
     let fixture = Fixture::new();
     let (mut master, _worker) = start(&fixture);
     run(&fixture, "submit false", 0);
+    // This task keeps the first wait running, because no worker has the feature `late` yet.
     run(&fixture, "submit --feature late true", 0);
     let killed = Running::start(fixture.muster("wait all"));
     until_true("the first wait has collected the failure", LONG, || {
@@ -90,6 +95,8 @@ fn people_wait_for_the_tasks_of_others_and_take_only_their_own_results() {
         0,
     );
     run(&fixture, "submit 'echo owner; false'", 0);
+    // Tasks 1 and 2 are Carol's, and task 3 is the owner's. Only the owner may collect other
+    // people's results, with `--everyone`.
     let wait_for_carol = run(&fixture, "wait 1-2", 0);
     assert!(
         wait_for_carol.stdout.is_empty() && wait_for_carol.stderr.contains("tasks 1-2: done"),
@@ -392,6 +399,8 @@ fn submits_of_several_directories_get_their_own_outputs() {
         command.current_dir(fixture.work().join(dir));
         Running::start(command).finish(LONG).ended_with(0).stderr
     };
+    // If one wait collects submits from several directories, each output goes to its submit's
+    // directory. If all come from one directory, the outputs go where the wait runs.
     run_in("a", "submit --output r 'echo a > r'");
     run_in("b", "submit --output r 'echo b > r'");
     run_in("b", "wait");

@@ -19,7 +19,7 @@ pub enum Page {
     Missing,
 }
 
-/// A server that answers successive requests with successive `Page`s.
+/// A server that answers each request with the next `Page` of a fixed list.
 pub struct Web {
     address: String,
     /// The start offset of each request so far.

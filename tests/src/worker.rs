@@ -17,6 +17,7 @@ use crate::wait::{LONG, SOON, until_true};
 fn a_task_sees_the_workers_environment_without_secrets_of_muster() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
+    // The value `swordfish` marks the variables that a task must not see.
     let variables = [
         ("SLURM_JOB_ID", "17"),
         ("MUSTER_FAKE_TOKEN", "swordfish"),
@@ -208,6 +209,7 @@ fn memory_limit_kills_only_the_offending_task() {
         sh("sleep 2; echo {}")
     );
     let neighbours = Running::start(fixture.muster(line));
+    // `tail` holds 300 MB in memory. The task is killed at 50 MiB, and its retry at 100 MiB.
     let large = "head -c 300000000 /dev/zero | tail -c 300000000 | (read x; sleep 2000)";
     let line = format!("run --master {address} --memory 50M -- {}", sh(large));
     let ended = fixture.run(line, LONG);

@@ -1,5 +1,6 @@
-//! Tests `muster makeflow`, `allpairs`, `wavefront` and `sand`, locally and on workers, including
-//! resuming after an interruption.
+//! Tests the workflow commands, locally and on workers, including resuming after an interruption.
+//! `muster makeflow` runs make-like rules, `allpairs` compares all pairs of files, `wavefront`
+//! fills a table from its borders, and `sand` finds overlaps between DNA fragments.
 
 use std::fs;
 use std::path::Path;
@@ -112,7 +113,8 @@ fn a_failed_rule_is_named_and_the_others_run() {
     );
 }
 
-/// Runs a workflow command with `-T wq` and one worker, and checks that the command succeeds.
+/// Runs a workflow command with one worker, and checks that the command succeeds. `-T wq` makes the
+/// command listen for workers, and `-Z port` writes its port to the file `port`.
 fn run_on_worker(fixture: &Fixture, line: &str) {
     let command = Running::start(fixture.muster(format!("{line} -T wq -Z port").as_str()));
     let port = fixture.work().join("port");
@@ -146,6 +148,7 @@ fn allpairs_and_wavefront_match_locally_and_on_workers() {
 
     let borders = (0..=6).map(|index| format!("{index} 0 1\n0 {index} 1\n"));
     fixture.write("borders", borders.collect::<String>());
+    // Each cell is the sum of two neighbours, whose values are in the files `$3` and `$4`.
     script(&fixture, "sum", "echo $(($(cat $3) + $(cat $4)))");
     fixture
         .run("wavefront ./sum 6 6 borders here", SOON)
@@ -181,8 +184,8 @@ fn allpairs_resumes_after_an_interruption() {
         .run("allpairs -O out set set ./slow", LONG)
         .ended_with(0);
     assert_eq!(fixture.read("out").lines().count(), 16);
-    // Allow two repeats, because one block can be running while the previous block's result is
-    // being written.
+    // Allow two of the 16 pairs to be repeated, because at the kill one pair can be running while
+    // the previous pair's result is being written.
     assert!(runs(&fixture).len() <= 18, "{:?}", runs(&fixture));
 }
 

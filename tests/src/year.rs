@@ -57,6 +57,9 @@ fn p7_a_federation_works_through_a_rotation_a_revocation_and_two_weeks_without_i
 
     for &day in &schedule.days {
         hosts.set_day(day);
+        // The host with the signing key goes down after the tasks of day `outage.0`, and returns
+        // after those of day `outage.1`. It runs the project `genome`, so only `fold` works
+        // meanwhile.
         let is_down = schedule.outage.0 < day && day <= schedule.outage.1;
         if day == schedule.rotation {
             federation.rotate();
@@ -122,6 +125,7 @@ impl<'a> Federation<'a> {
         let campuses = CAMPUSES.map(&mut host);
         for (site, campus) in CAMPUSES.iter().zip(&campuses) {
             owner.invite(campus, &format!("--role foreman --site {site}"));
+            // The site `lab` is nested under the previous site, `uw`.
             let upper = daemons.last().filter(|_| *site == "lab");
             let parent = upper.map(|upper| format!("--parent {}", upper.address));
             daemons.push(campus.start(
@@ -158,6 +162,7 @@ impl<'a> Federation<'a> {
             );
             workers.push(campus.start("worker", line));
             for kind in ["hand", "pool"] {
+                // Alternate the submitter with each task, and the project with each campus.
                 let (person, project) = (
                     &self.people[tasks.len() % self.people.len()],
                     projects[tasks.len() / 2 % projects.len()],

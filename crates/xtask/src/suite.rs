@@ -41,7 +41,7 @@ pub fn run(names: &[&str]) -> Result<ExitCode> {
     }
 }
 
-/// Runs the Rust tests chosen by `selection`, a list of cargo options and test name filters.
+/// Runs the Rust tests chosen by the given cargo options and test name filters.
 pub fn run_rust_tests(selection: &[&str]) -> Result<ExitCode> {
     run_steps(|steps, runner| {
         let mut selection = selection.to_vec();
@@ -117,8 +117,7 @@ pub fn build_artifacts(steps: &mut StepRunner) -> Result<(), EarlyEnd> {
     steps.run("build", &mut cargo::command(&args))
 }
 
-/// Runs the tests chosen by `selection` (cargo options and test name filters), and returns a
-/// summary.
+/// Runs the tests chosen by the given cargo options and test name filters, and returns a summary.
 pub fn run_tests(
     steps: &mut StepRunner,
     selection: &[&str],

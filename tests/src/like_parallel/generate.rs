@@ -17,6 +17,7 @@ pub struct Case {
     options: Vec<&'static str>,
     pub for_parallel: Vec<String>,
     pub for_muster: Vec<String>,
+    /// The words after the command, such as `::: a b`.
     sources: Vec<Vec<u8>>,
     /// The files that the tasks write.
     pub outputs: Vec<String>,
@@ -181,6 +182,7 @@ impl Case {
                 let template = rng.pick(if has_files {
                     &PLAIN_COMMANDS[..]
                 } else {
+                    // Skip the first three commands, which read files.
                     &PLAIN_COMMANDS[3..]
                 });
                 let command = template.replace('@', position);
@@ -226,6 +228,9 @@ impl Case {
     /// the text that replaces `@` in templates: empty if tasks have one argument, and otherwise
     /// `1`.
     fn draw_sources(&mut self, rng: &mut Rng, first: Vec<Vec<u8>>) -> &'static str {
+        // Kinds 0 to 4 give each task one argument, from `:::` or from a list file. The others give
+        // it two: from the columns of a list file (5 to 7), from `-N 2` (9), or from a second
+        // source (8, 10 and 11).
         let kind = rng.below(12);
         let second = draw_values(rng);
         let paired = |between: &[u8], end: &[u8]| {
@@ -249,6 +254,7 @@ impl Case {
             _ => (&[], None),
         };
         self.options.extend(options);
+        // `-N` is a known difference, for which Muster's message mentions `{1}, {2}`.
         self.difference = options.contains(&"-N").then_some("{1}, {2}");
         if let Some(list) = list {
             self.files.push((b"list".to_vec(), list));

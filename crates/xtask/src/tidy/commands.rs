@@ -11,13 +11,14 @@ pub fn check(file: &File) -> Vec<Finding> {
     if !path.ends_with(".rs") || path == "main.rs" {
         return Vec::new();
     }
-    // The number of `super::` segments between this file and the module `commands`.
+    // How many `super::` segments lead from this file up to the module `commands`, for example 2
+    // from `commands/run/tally.rs`. Each enclosing inline module adds one more.
     let depth = path
         .strip_prefix("commands/")
         .map(|relative_path| relative_path.split('/').count());
     let mut findings = Vec::new();
-    // A stack with the expected closing line of each open inline module. This relies on rustfmt's
-    // indentation.
+    // The line that will close each enclosing inline module, such as `mod tests {`. With rustfmt,
+    // that line is a `}` with the same indentation as the `mod`.
     let mut module_ends: Vec<String> = Vec::new();
     for (number, line) in file.lines() {
         let code = line.trim_start();

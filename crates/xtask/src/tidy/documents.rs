@@ -24,8 +24,9 @@ pub fn check(files: &[File], external: &BTreeSet<String>) -> Vec<Finding> {
 
 /// Finds references to files that do not exist.
 ///
-/// Paths are relative to the workspace root. In `ARCHITECTURE.md`, a path may also be relative to
-/// the directory or crate of the previous path.
+/// Paths are relative to the workspace root, but `ARCHITECTURE.md` may abbreviate them. For
+/// example, after it has cited `crates/a/src/b/c.rs`, the name `d.rs` means either
+/// `crates/a/src/b/d.rs` or `crates/a/src/d.rs`.
 fn check_paths(files: &[File]) -> Vec<Finding> {
     let exists = |path: &str| {
         let folder = format!("{}/", path.trim_end_matches('/'));

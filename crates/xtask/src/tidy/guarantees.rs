@@ -49,7 +49,8 @@ pub fn check(files: &[File]) -> Vec<Finding> {
     findings
 }
 
-/// Returns whether a word is a guarantee ID, such as `M1` or `C10`.
+/// Returns whether a word is a guarantee ID, such as `M1` or `C10`: the letter of a group of
+/// guarantees, followed by one or two digits.
 fn is_id(word: &str) -> bool {
     let digits = word.strip_prefix(|letter: char| "BCDFMPQSTUVWX".contains(letter));
     digits.is_some_and(|digits| {
