@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use crate::fixture::Ran;
+use crate::fixture::RunResult;
 use crate::net;
 use crate::proc::with_mark;
 use crate::scripted_host::Host;
@@ -124,7 +124,7 @@ impl Job {
         Some(Job { host, system })
     }
 
-    fn run(&self, args: &[&str]) -> Ran {
+    fn run(&self, args: &[&str]) -> RunResult {
         let mut command = self.host.fixture.muster(&[&["run"], args].concat());
         let variables = self.system.variables.split(' ');
         command.envs(variables.filter_map(|assignment| assignment.split_once('=')));

@@ -4,7 +4,7 @@
 use std::fs;
 
 use crate::exec::script;
-use crate::fixture::{Fixture, finished};
+use crate::fixture::{Fixture, run_to_end};
 use crate::rng::Rng;
 use crate::wait::SOON;
 
@@ -18,10 +18,10 @@ fn arguments(seed: u64) -> Vec<Vec<u8>> {
         let mut bytes = rng.bytes(length);
         // An argument cannot contain a NUL byte.
         bytes.iter_mut().for_each(|byte| *byte = (*byte).max(1));
-        let shell = bytes
+        let as_metacharacters = bytes
             .iter()
             .map(|byte| metacharacters[usize::from(*byte) % metacharacters.len()]);
-        arguments.push(shell.collect());
+        arguments.push(as_metacharacters.collect());
         arguments.push(bytes);
     }
     let edge_cases = [
@@ -50,7 +50,7 @@ fn random_bytes_pass_through_a_shell_unchanged() {
         let text = "$MUSTER run -q -k -0 -a list sh -c \"$SCRIPT\" > out";
         let mut command = script(&fixture, text);
         command.env("SCRIPT", format!("printf '%s\\0' {placeholder}"));
-        finished(command, SOON).ended_with(0);
+        run_to_end(command, SOON).ended_with(0);
         let written = fs::read(fixture.work().join("out")).expect("the output");
         let written: Vec<&[u8]> = written.split(|byte| *byte == 0).collect();
         assert_eq!(written[..written.len() - 1], arguments, "{placeholder}");

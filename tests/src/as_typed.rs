@@ -6,7 +6,7 @@ use std::os::unix::fs::symlink;
 
 use crate::daemon::Daemon;
 use crate::exec::script;
-use crate::fixture::{Fixture, Ran, finished};
+use crate::fixture::{Fixture, RunResult, run_to_end};
 use crate::wait::SOON;
 
 #[test]
@@ -275,21 +275,21 @@ fn u1_each_hint_about_files_works_when_it_is_followed() {
             "1\n",
         ),
     ] {
-        let first = run_in_bash(&fixture, &format!("muster run -q {line}")).ended_with(0);
+        let first_run = run_in_bash(&fixture, &format!("muster run -q {line}")).ended_with(0);
         assert!(
-            first.stderr.contains(mentioned) && first.stdout != expected,
-            "{first:?}"
+            first_run.stderr.contains(mentioned) && first_run.stdout != expected,
+            "{first_run:?}"
         );
 
-        let second = run_in_bash(
+        let run_with_hint = run_in_bash(
             &fixture,
-            &format!("muster run -q {} {line}", suggested_options(&first)),
+            &format!("muster run -q {} {line}", suggested_options(&first_run)),
         )
         .ended_with(0);
 
         assert!(
-            second.stdout == expected && !second.stderr.contains("warning"),
-            "{second:?}"
+            run_with_hint.stdout == expected && !run_with_hint.stderr.contains("warning"),
+            "{run_with_hint:?}"
         );
     }
 }
@@ -309,19 +309,26 @@ fn u1_suggested_output_options_download_discarded_files() {
         ("echo {} > same.txt", ["run1/same.txt", "run2/same.txt"]),
     ] {
         let fixture = Fixture::new();
-        let first = run_in_bash(&fixture, &format!("muster run '{line}' ::: a b")).ended_with(0);
+        let first_run =
+            run_in_bash(&fixture, &format!("muster run '{line}' ::: a b")).ended_with(0);
 
-        let second = run_in_bash(
+        let run_with_hint = run_in_bash(
             &fixture,
-            &format!("muster run {} '{line}' ::: a b", suggested_options(&first)),
+            &format!(
+                "muster run {} '{line}' ::: a b",
+                suggested_options(&first_run)
+            ),
         );
 
-        assert!(!second.stderr.contains("add --"), "{second:?}");
+        assert!(
+            !run_with_hint.stderr.contains("add --"),
+            "{run_with_hint:?}"
+        );
         assert!(
             expected
                 .iter()
                 .all(|name| fixture.work().join(name).exists()),
-            "{first:?}"
+            "{first_run:?}"
         );
     }
 }
@@ -358,7 +365,7 @@ fn u1_a_missing_program_is_reported_once_with_the_nearest_name() {
     let fixture = Fixture::new();
     fixture.write("simulate", "#!/bin/sh\n");
     run_in_bash(&fixture, "chmod +x simulate").ended_with(0);
-    for (command, name, nearest) in [
+    for (command, name, suggested_name) in [
         ("--in-place cksmu", "cksmu", "cksum"),
         ("'true; cksmu {}'", "cksmu", "cksum"),
         ("--env 'N={}' cksmu", "cksmu", "cksum"),
@@ -376,7 +383,7 @@ fn u1_a_missing_program_is_reported_once_with_the_nearest_name() {
             "{line}"
         );
         assert!(
-            line.ends_with(&format!("Did you mean {nearest}? (30 tasks)")),
+            line.ends_with(&format!("Did you mean {suggested_name}? (30 tasks)")),
             "{line}"
         );
     }
@@ -408,14 +415,14 @@ fn u1_piped_input_is_read_or_causes_a_warning() {
 }
 
 /// Runs a command line in bash, with `muster` bound to the executable under test.
-fn run_in_bash(fixture: &Fixture, line: &str) -> Ran {
+fn run_in_bash(fixture: &Fixture, line: &str) -> RunResult {
     let mut command = script(fixture, r#"exec bash --norc -c "$LINE""#);
     command.env("LINE", format!(r#"muster() {{ "$MUSTER" "$@"; }}; {line}"#));
-    finished(command, SOON)
+    run_to_end(command, SOON)
 }
 
 /// Asserts that a command succeeded without warnings, and returns its standard output.
-fn expect_clean_stdout(result: Ran) -> String {
+fn expect_clean_stdout(result: RunResult) -> String {
     let mut stderr_lines = result.stderr.lines();
     assert!(
         result.code == Some(0)
@@ -426,7 +433,7 @@ fn expect_clean_stdout(result: Ran) -> String {
 }
 
 /// Extracts the options from a hint such as "add --input FILE" on standard error.
-fn suggested_options(result: &Ran) -> &str {
+fn suggested_options(result: &RunResult) -> &str {
     let (_, options) = result
         .stderr
         .split_once(" add ")

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::daemon::Daemon;
-use crate::fixture::{Fixture, Ran};
+use crate::fixture::{Fixture, RunResult};
 use crate::wait::{LONG, SOON, until, until_true};
 
 /// The host that owns the federation and issues invitations.
@@ -22,14 +22,14 @@ impl OwnerHost {
     }
 
     /// Creates an invitation and joins with it, storing the new keys in `dir`.
-    fn join(&self, master: &str, dir: &str, invitation: &str) -> Ran {
+    fn join(&self, master: &str, dir: &str, invitation: &str) -> RunResult {
         let line = format!("key invite --address {master} {invitation}");
         let invited = self.fixture.run(line, SOON).ended_with(0);
         self.fixture.write(&format!("{dir}.token"), &invited.stdout);
         self.use_token(dir)
     }
 
-    fn use_token(&self, dir: &str) -> Ran {
+    fn use_token(&self, dir: &str) -> RunResult {
         let keys = self.keys(dir);
         let line = format!("join --keys {keys} --token-file {dir}.token --name {dir}");
         self.fixture.run(line, SOON)
@@ -42,34 +42,34 @@ impl OwnerHost {
 
 #[test]
 fn site_joins_and_is_revoked() {
-    let home = OwnerHost::new();
-    let mut master = Daemon::master(&home.fixture, "p");
+    let owner = OwnerHost::new();
+    let mut master = Daemon::master(&owner.fixture, "p");
     let address = master.address();
-    let joined = home.join(&address, "nd", "--role foreman --site nd");
+    let joined = owner.join(&address, "nd", "--role foreman --site nd");
     assert!(joined.ended_with(0).stdout.contains("nd/foreman/nd"));
     // Joining again with the same key directory works, but the token is refused for a new one.
-    home.use_token("nd").ended_with(0);
-    let line = format!("join --keys {} --token-file nd.token", home.keys("other"));
-    let reused = home.fixture.run(line, SOON).ended_with(1);
+    owner.use_token("nd").ended_with(0);
+    let line = format!("join --keys {} --token-file nd.token", owner.keys("other"));
+    let reused = owner.fixture.run(line, SOON).ended_with(1);
     assert!(reused.stderr.contains("used already"), "{}", reused.stderr);
 
-    let keys = home.keys("nd");
+    let keys = owner.keys("nd");
     let line = format!("foreman --site nd --name nd --keys {keys}");
-    let mut foreman = Daemon::listening(&home.fixture, "foreman", line);
+    let mut foreman = Daemon::listening(&owner.fixture, "foreman", line);
     let parent = foreman.address();
     let line = format!("worker {parent} --site nd --keys {keys} --cores 2");
-    let _worker = Daemon::mute(&home.fixture, "worker", line);
+    let _worker = Daemon::mute(&owner.fixture, "worker", line);
     let tasks = "submit --project p --wait --array 1-20 --output-dir out -- cat {}";
     for n in 1..=20 {
-        home.fixture.write(&n.to_string(), format!("input {n}\n"));
+        owner.fixture.write(&n.to_string(), format!("input {n}\n"));
     }
-    let result = home.fixture.run(tasks, LONG).ended_with(0);
+    let result = owner.fixture.run(tasks, LONG).ended_with(0);
     assert_eq!(result.stdout.matches("input").count(), 20);
     // The site's keys may read the status, but may not submit tasks.
     let status = format!("status --master {address} --keys {keys}");
-    home.fixture.run(&*status, SOON).ended_with(0);
+    owner.fixture.run(&*status, SOON).ended_with(0);
     let submit = format!("submit --master {address} --keys {keys} true");
-    let refused = home.fixture.run(submit, SOON).ended_with(1);
+    let refused = owner.fixture.run(submit, SOON).ended_with(1);
     assert!(
         refused.stderr.contains("role does not allow"),
         "{}",
@@ -85,22 +85,23 @@ fn site_joins_and_is_revoked() {
         "--project",
         "p",
     ];
-    home.fixture.run(&args[..], SOON).ended_with(0);
+    owner.fixture.run(&args[..], SOON).ended_with(0);
     until("the revoked site is disconnected", SOON, || {
-        let status = home.fixture.status("--project p");
+        let status = owner.fixture.status("--project p");
         status["links"]
             .as_array()
             .is_some_and(Vec::is_empty)
             .then_some(())
     });
-    let refused = home.fixture.run(&*status, SOON).ended_with(3);
+    let refused = owner.fixture.run(&*status, SOON).ended_with(3);
     assert!(
         refused.stderr.contains("campus closed"),
         "{}",
         refused.stderr
     );
     assert!(
-        home.join(&address, "nd", "--role foreman --site nd")
+        owner
+            .join(&address, "nd", "--role foreman --site nd")
             .ended_with(0)
             .stdout
             .contains("nd")
@@ -129,21 +130,22 @@ fn files_below(dir: &Path) -> Vec<(String, Vec<u8>)> {
 
 #[test]
 fn tokens_and_keys_do_not_leak() {
-    let home = OwnerHost::new();
-    let mut master = Daemon::master(&home.fixture, "p");
+    let owner = OwnerHost::new();
+    let mut master = Daemon::master(&owner.fixture, "p");
     let address = master.address();
-    home.join(&address, "nd", "--role foreman --site nd")
+    owner
+        .join(&address, "nd", "--role foreman --site nd")
         .ended_with(0);
-    let keys = home.keys("nd");
+    let keys = owner.keys("nd");
     let line = format!("foreman --site nd --keys {keys}");
-    let mut foreman = Daemon::listening(&home.fixture, "foreman", line);
+    let mut foreman = Daemon::listening(&owner.fixture, "foreman", line);
     let line = format!(
         "worker {} --site nd --keys {keys} --cores 1",
         foreman.address()
     );
-    let _worker = Daemon::mute(&home.fixture, "worker", line);
-    let token = home.fixture.read("nd.token");
-    let task_environment = home
+    let _worker = Daemon::mute(&owner.fixture, "worker", line);
+    let token = owner.fixture.read("nd.token");
+    let task_environment = owner
         .fixture
         .run("submit --project p --wait -- env", LONG)
         .ended_with(0)
@@ -161,25 +163,25 @@ fn tokens_and_keys_do_not_leak() {
         .collect();
     let args = args.join("\n");
     assert!(args.contains("foreman --site nd") && !args.contains(token.trim()));
-    fs::remove_file(home.fixture.work().join("nd.token")).expect("the token file exists");
-    let files = files_below(&home.fixture.path(""));
+    fs::remove_file(owner.fixture.work().join("nd.token")).expect("the token file exists");
+    let files = files_below(&owner.fixture.path(""));
     let contains = |contents: &[u8], text: &str| {
         contents
             .windows(text.len())
             .any(|part| part == text.as_bytes())
     };
-    let identity_pem = fs::read_to_string(home.fixture.path("nd/identity.pem"))
+    let identity_pem = fs::read_to_string(owner.fixture.path("nd/identity.pem"))
         .expect("the site's identity file exists");
     let key = identity_pem
         .split("PRIVATE KEY-----\n")
         .nth(1)
         .expect("a key");
     let key = key.lines().next().expect("a line");
-    let mut with_key: Vec<&str> = Vec::new();
+    let mut files_with_key: Vec<&str> = Vec::new();
     for (path, contents) in &files {
         assert!(!contains(contents, token.trim()), "the token is in {path}");
         if contains(contents, key) {
-            with_key.push(path);
+            files_with_key.push(path);
         }
         let is_signing_key = path.ends_with("authority.key");
         assert_eq!(
@@ -189,20 +191,21 @@ fn tokens_and_keys_do_not_leak() {
         );
     }
     assert_eq!(
-        with_key,
-        [home.fixture.path("nd/identity.pem").display().to_string()]
+        files_with_key,
+        [owner.fixture.path("nd/identity.pem").display().to_string()]
     );
 }
 
 #[test]
 fn s3_people_share_the_queue_fairly_and_are_counted_separately() {
-    let home = OwnerHost::new();
-    let mut master = Daemon::master(&home.fixture, "p");
+    let owner = OwnerHost::new();
+    let mut master = Daemon::master(&owner.fixture, "p");
     let address = master.address();
-    home.join(&address, "colleague", "--role submitter --name colleague")
+    owner
+        .join(&address, "colleague", "--role submitter --name colleague")
         .ended_with(0);
-    let run = |line: String| home.fixture.run(line, SOON).ended_with(0).stdout;
-    let colleague = format!("--master {address} --keys {}", home.keys("colleague"));
+    let run = |line: String| owner.fixture.run(line, SOON).ended_with(0).stdout;
+    let colleague = format!("--master {address} --keys {}", owner.keys("colleague"));
     let people = |address: &str| {
         let status = run(format!("status --master {address} --json"));
         serde_json::from_str::<serde_json::Value>(&status).expect("JSON")["people"].take()
@@ -218,12 +221,15 @@ fn s3_people_share_the_queue_fairly_and_are_counted_separately() {
     );
     assert_eq!([&queued[0]["queued"], &queued[1]["queued"]], [1, 20]);
 
-    let _worker = Daemon::worker(&home.fixture, "w", &address, 2);
+    let _worker = Daemon::worker(&owner.fixture, "w", &address, 2);
     // The colleague's task 21 finishes although the owner queued 20 five-minute tasks first.
     run(format!("wait {colleague} 21"));
 
-    let hours = people(&address)[1]["core_hours"].take();
-    assert!(hours.as_f64() >= Some(0.2 / 3_600.0), "{hours}");
+    let colleague_hours = people(&address)[1]["core_hours"].take();
+    assert!(
+        colleague_hours.as_f64() >= Some(0.2 / 3_600.0),
+        "{colleague_hours}"
+    );
     // This query flushes the event log, which `report` reads.
     run(format!("status --master {address} --tasks done"));
     let report = run(format!("report {}", master.state_dir().display()));
@@ -242,15 +248,15 @@ fn s3_people_share_the_queue_fairly_and_are_counted_separately() {
     let restarted = people(&master.address());
     let mut all = restarted.as_array().expect("a list").iter();
     assert!(
-        all.any(|person| person["core_hours"] == hours),
+        all.any(|person| person["core_hours"] == colleague_hours),
         "{restarted}"
     );
 }
 
 #[test]
 fn roles_limit_what_people_may_do() {
-    let home = OwnerHost::new();
-    let mut master = Daemon::master(&home.fixture, "p");
+    let owner = OwnerHost::new();
+    let mut master = Daemon::master(&owner.fixture, "p");
     let address = master.address();
     for (name, role) in [
         ("carol", "submitter"),
@@ -258,16 +264,17 @@ fn roles_limit_what_people_may_do() {
         ("eve", "observer"),
         ("olga", "owner"),
     ] {
-        home.join(&address, name, &format!("--role {role} --name {name}"))
+        owner
+            .join(&address, name, &format!("--role {role} --name {name}"))
             .ended_with(0);
     }
     let run = |person: &str, line: &str| {
-        let keys = home.keys(person);
+        let keys = owner.keys(person);
         let (command, rest) = line.split_once(' ').expect("the command has arguments");
         let line = format!("{command} --master {address} --keys {keys} {rest}");
-        home.fixture.run(line, SOON)
+        owner.fixture.run(line, SOON)
     };
-    let _worker = Daemon::worker(&home.fixture, "w", &address, 1);
+    let _worker = Daemon::worker(&owner.fixture, "w", &address, 1);
     let carols_task = run("carol", "submit sleep 300").ended_with(0).stdout;
     let carols_task = carols_task.trim();
     let denied_cancel = run("dave", &format!("cancel {carols_task}")).ended_with(0);
@@ -296,9 +303,9 @@ fn roles_limit_what_people_may_do() {
             .stdout,
         "1\n"
     );
-    let secrets = fs::read_to_string(home.fixture.path("carol/identity.pem"))
+    let secrets = fs::read_to_string(owner.fixture.path("carol/identity.pem"))
         .expect("carol's identity file exists");
-    assert!(!fs::exists(home.fixture.path("carol/authority.key")).expect("a directory"));
+    assert!(!fs::exists(owner.fixture.path("carol/authority.key")).expect("a directory"));
     assert_eq!(
         secrets.matches("PRIVATE KEY").count(),
         2,
@@ -369,8 +376,8 @@ fn site_rules_and_site_stop_move_tasks_elsewhere() {
 fn a_copy_of_a_master_is_refused_until_it_takes_over() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
-    let first = master.address();
-    assert!(master.leave().success());
+    let original_address = master.address();
+    assert!(master.stop().success());
     let copy = fixture.path("copy");
     let copied = Command::new("cp")
         .arg("-a")
@@ -379,29 +386,36 @@ fn a_copy_of_a_master_is_refused_until_it_takes_over() {
         .status();
     assert!(copied.expect("cp runs").success());
     master.start();
-    assert_eq!(master.address(), first);
-    let second = muster_testkit::reserve_address();
+    assert_eq!(master.address(), original_address);
+    let copy_address = muster_testkit::reserve_address();
     // The foreman dials both addresses, so it sees the original master and its copy.
-    let _foreman = Daemon::foreman(&fixture, "campus", &[first.clone(), second.clone()]);
+    let _foreman = Daemon::foreman(
+        &fixture,
+        "campus",
+        &[original_address.clone(), copy_address.clone()],
+    );
     let has_links = |address: &str| {
         let links = fixture.status(&format!("--master {address}"))["links"].clone();
         links.as_array().is_some_and(|links| !links.is_empty())
     };
-    until_true("the master is linked", SOON, || has_links(&first));
+    until_true("the master is linked", SOON, || {
+        has_links(&original_address)
+    });
     let start = |name: &str, option: &str| {
         let state = copy.display();
-        let line = format!("master --project p --listen {second} --state-dir {state} {option}");
+        let line =
+            format!("master --project p --listen {copy_address} --state-dir {state} {option}");
         Daemon::spawn_with_state(&fixture, name, line)
     };
     let other = start("copy-1", "");
     until_true("the copy is refused", LONG, || {
         other.log().contains("--take-over")
     });
-    assert!(has_links(&first));
+    assert!(has_links(&original_address));
     master.kill();
     drop(other);
     let _taken_over = start("copy-2", "--take-over");
-    until_true("the copy has taken over", LONG, || has_links(&second));
+    until_true("the copy has taken over", LONG, || has_links(&copy_address));
 }
 
 #[test]
@@ -414,12 +428,13 @@ fn tasks_run_at_the_site_that_has_their_data() {
     fs::write(data.join("hg38.fa"), "ACGT".repeat(500_000)).expect("the file system is writable");
     let mut workers = Vec::new();
     for site in ["nd", "lab"] {
-        let offer = match site {
+        let data_option = match site {
             "nd" => format!("--data genomes={}", data.display()),
             _ => String::new(),
         };
-        let line =
-            format!("foreman --site {site} --name {site} --parent {address} --share none {offer}");
+        let line = format!(
+            "foreman --site {site} --name {site} --parent {address} --share none {data_option}"
+        );
         let mut foreman = Daemon::listening(&fixture, &format!("foreman-{site}"), line);
         let line = format!(
             "worker {} --site {site} --cores 2 --share none",
@@ -466,12 +481,12 @@ fn tasks_run_at_the_site_that_has_their_data() {
 
 #[test]
 fn workers_and_sites_can_restrict_submitters() {
-    let home = OwnerHost::new();
-    let mut master = Daemon::master(&home.fixture, "p");
+    let owner = OwnerHost::new();
+    let mut master = Daemon::master(&owner.fixture, "p");
     let address = master.address();
     let invitation = "--role submitter --name carol";
-    home.join(&address, "carol", invitation).ended_with(0);
-    let carol = home.keys("carol");
+    owner.join(&address, "carol", invitation).ended_with(0);
+    let carol = owner.keys("carol");
     let submit = |person: &str| {
         let (keys, wait) = match person {
             "carol" => (format!("--keys {carol}"), "--wait"),
@@ -480,27 +495,27 @@ fn workers_and_sites_can_restrict_submitters() {
         let line = format!(
             "submit --master {address} {keys} {wait} --json --env MUSTER_SUBMITTER=carol -- true"
         );
-        home.fixture.run(line, LONG).ended_with(0)
+        owner.fixture.run(line, LONG).ended_with(0)
     };
-    let mut foreman = Daemon::foreman(&home.fixture, "campus", std::slice::from_ref(&address));
+    let mut foreman = Daemon::foreman(&owner.fixture, "campus", std::slice::from_ref(&address));
     let line = format!(
         "worker {} --site campus --cores 2 --for carol",
         foreman.address()
     );
-    let _carols_worker = Daemon::mute(&home.fixture, "worker-campus", line);
+    let _carols_worker = Daemon::mute(&owner.fixture, "worker-campus", line);
     // The owner's task 1 must wait, although it sets `MUSTER_SUBMITTER=carol`.
     submit("owner");
     let result = submit("carol").last_json();
     assert_eq!(result["site"], "campus");
     let explain = format!("explain --master {address} 1");
-    let reason = home.fixture.run(explain, SOON).ended_with(0).stdout;
+    let reason = owner.fixture.run(explain, SOON).ended_with(0).stdout;
     assert!(reason.contains("runs tasks of its submitter"), "{reason}");
     let rules = foreman.state_dir().join("site.toml");
     fs::write(&rules, "banned_people = ['carol']\n").expect("the file system is writable");
-    let _other = Daemon::worker(&home.fixture, "other", &address, 1);
+    let _other = Daemon::worker(&owner.fixture, "other", &address, 1);
     let wait_for_first_task = || {
         let line = format!("wait --master {address} --json 1");
-        home.fixture.run(line, LONG).ended_with(0).last_json()
+        owner.fixture.run(line, LONG).ended_with(0).last_json()
     };
     assert_eq!(wait_for_first_task()["site"], "home");
     until_true("the site runs nothing of carol's", LONG, || {

@@ -16,11 +16,11 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::daemon::Daemon;
-use crate::fixture::{Fixture, Ran, is_soak};
+use crate::fixture::{Fixture, RunResult, is_soak};
 use crate::linear::{Call, CallResult, Operation, RegisterState, is_linearizable};
 use crate::net::Net;
 use crate::rng::Rng;
-use crate::wait::{SOON, pass, span, until, until_true};
+use crate::wait::{SOON, sleep_for, span, until, until_true};
 
 /// The replicas of one catalog.
 struct Replicas<'a> {
@@ -64,7 +64,7 @@ impl<'a> Replicas<'a> {
     }
 
     /// Runs `muster catalog LINE` with the addresses of all replicas.
-    fn run(&self, line: &str) -> Ran {
+    fn run(&self, line: &str) -> RunResult {
         run_catalog_command(self.fixture, &self.addresses, line)
     }
 
@@ -100,7 +100,7 @@ impl<'a> Replicas<'a> {
 }
 
 /// Runs `muster catalog LINE` with the replicas at `addresses`.
-fn run_catalog_command(fixture: &Fixture, addresses: &[String], line: &str) -> Ran {
+fn run_catalog_command(fixture: &Fixture, addresses: &[String], line: &str) -> RunResult {
     let line = format!("catalog {line} --catalog {}", addresses.join(","));
     fixture.run(line, SOON)
 }
@@ -191,7 +191,7 @@ impl Workload<'_> {
         let json = result.json();
         let version = json["version"].as_u64().unwrap_or_default();
         if matches!(operation, Operation::Get) {
-            return completed(CallResult::Got(state(&json, version)));
+            return completed(CallResult::Got(parse_register(&json, version)));
         }
         match (result.code, json["error"].as_str()) {
             (Some(0), None) => completed(CallResult::Done(version)),
@@ -213,7 +213,7 @@ impl Workload<'_> {
     }
 }
 
-fn state(json: &Value, version: u64) -> RegisterState {
+fn parse_register(json: &Value, version: u64) -> RegisterState {
     let value = json["value"].as_str()?.parse().expect("a number was set");
     Some((value, version))
 }
@@ -233,7 +233,7 @@ fn check_histories(
     clients: u64,
     inject: impl FnOnce(&mut Replicas<'_>),
 ) -> usize {
-    let work = Workload {
+    let workload = Workload {
         fixture: replicas.fixture,
         addresses: replicas.addresses.clone(),
         clock: Clock::start(),
@@ -242,9 +242,9 @@ fn check_histories(
     };
     let mut by_key: BTreeMap<u64, Vec<Call>> = BTreeMap::new();
     thread::scope(|scope| {
-        let work = &work;
+        let workload = &workload;
         let client_threads: Vec<_> = (0..clients)
-            .map(|n| scope.spawn(move || work.client(Rng::from_env_or(100 + n))))
+            .map(|n| scope.spawn(move || workload.client(Rng::from_env_or(100 + n))))
             .collect();
         let checked = catch_unwind(AssertUnwindSafe(|| {
             inject(replicas);
@@ -254,11 +254,11 @@ fn check_histories(
                 "writes resume after {recovery_time:?}"
             );
             until_true("clients have made calls", SOON, || {
-                work.next_value.load(Ordering::Relaxed) > 100
+                workload.next_value.load(Ordering::Relaxed) > 100
             });
         }));
         // Stop the clients even after a panic, because the scope joins them.
-        work.is_over.store(true, Ordering::Relaxed);
+        workload.is_over.store(true, Ordering::Relaxed);
         checked.unwrap_or_else(|panic| resume_unwind(panic));
         for client in client_threads {
             for (key, call) in client.join().expect("no client panics") {
@@ -270,7 +270,7 @@ fn check_histories(
     assert!(!by_key.is_empty(), "clients got replies");
     for (key, calls) in &mut by_key {
         // A final read checks that no acknowledged write was lost.
-        calls.extend(work.call(*key, Operation::Get));
+        calls.extend(workload.call(*key, Operation::Get));
         count += calls.len();
         assert!(is_linearizable(calls), "k{key}: {calls:#?}");
     }
@@ -287,7 +287,7 @@ fn histories_are_linearizable_while_replicas_are_killed_and_paused() {
     let mut rng = Rng::from_env_or(7);
     let calls = check_histories(&mut replicas, 8, |replicas| {
         for n in 0..faults {
-            pass(Duration::from_millis(pause + rng.below(2 * pause)));
+            sleep_for(Duration::from_millis(pause + rng.below(2 * pause)));
             // Pick the leader more than half of the time.
             let victim = match rng.below(2) {
                 0 => replicas.leader(),
@@ -296,7 +296,7 @@ fn histories_are_linearizable_while_replicas_are_killed_and_paused() {
             let downtime = Duration::from_millis(200 + rng.below(1_800));
             if n % 2 == 0 {
                 replicas.daemons[victim].kill();
-                pass(downtime);
+                sleep_for(downtime);
                 replicas.daemons[victim].start();
             } else {
                 replicas.daemons[victim].pause(downtime);
@@ -322,7 +322,7 @@ fn settings_have_versions_and_watchers() {
     );
     let put = replicas.run("put a 'x y' --json").ended_with(0).json();
     assert_eq!((&put["ok"], &put["version"]), (&json!(true), &json!(1)));
-    let first = put["revision"].as_u64().expect("a revision") - 1;
+    let initial_revision = put["revision"].as_u64().expect("a revision") - 1;
     assert_eq!(replicas.run("get a").ended_with(0).stdout, "x y\n");
     let cas = "cas a 1 z --json";
     assert_eq!(replicas.run(cas).ended_with(0).json()["version"], 2);
@@ -338,7 +338,7 @@ fn settings_have_versions_and_watchers() {
     let list = replicas.run("list --json").ended_with(0).json();
     assert_eq!(list["items"][0]["key"], "b");
     assert_eq!(list["items"].as_array().map(Vec::len), Some(1));
-    let watch = format!("watch --since {first} --count 4 --json");
+    let watch = format!("watch --since {initial_revision} --count 4 --json");
     let changes = replicas.run(&watch).ended_with(0).json_lines();
     let observed: Vec<(&str, Option<&str>)> = changes
         .iter()
@@ -392,7 +392,7 @@ fn a_single_replica_that_is_killed_loses_no_acknowledged_write() {
     let mut rng = Rng::from_env_or(13);
     check_histories(&mut replicas, 4, |replicas| {
         for _ in 0..faults {
-            pass(Duration::from_millis(200 + rng.below(500)));
+            sleep_for(Duration::from_millis(200 + rng.below(500)));
             replicas.daemons[0].kill_and_start();
         }
     });
@@ -408,19 +408,19 @@ fn histories_are_linearizable_while_replicas_are_disconnected() {
     let fixture = Fixture::new();
     let host = |n: usize| u8::try_from(n).expect("the replica index is small");
     let mut replicas = Replicas::start_at(&fixture, 3, |n| {
-        (net.host(host(n)), net.command_prefix(host(n)))
+        (net.host_address(host(n)), net.command_prefix(host(n)))
     });
     let faults = if is_soak() { 30 } else { 3 };
     let mut rng = Rng::from_env_or(11);
     let calls = check_histories(&mut replicas, 8, |replicas| {
         for _ in 0..faults {
-            pass(Duration::from_millis(300 + rng.below(700)));
+            sleep_for(Duration::from_millis(300 + rng.below(700)));
             let victim = match rng.below(3) {
                 0 => host(usize::try_from(rng.below(3)).expect("the replica index is small")),
                 _ => host(replicas.leader()),
             };
             net.cut(victim);
-            pass(Duration::from_millis(1_000 + rng.below(2_000)));
+            sleep_for(Duration::from_millis(1_000 + rng.below(2_000)));
             net.reconnect(victim);
         }
     });
@@ -444,7 +444,7 @@ fn five_replicas_continue_without_two_and_a_minority_reports_no_quorum() {
             recovery_time < Duration::from_secs(5),
             "writes resume after {recovery_time:?}"
         );
-        pass(Duration::from_secs(if is_soak() { 20 } else { 1 }));
+        sleep_for(Duration::from_secs(if is_soak() { 20 } else { 1 }));
         replicas.daemons[leader].start();
         replicas.daemons[other].start();
     });
@@ -492,7 +492,7 @@ fn a_paused_leader_returns_no_outdated_value() {
         let old = std::slice::from_ref(&replicas.addresses[leader]);
         let read = thread::scope(|scope| {
             let read = scope.spawn(|| run_catalog_command(&fixture, old, "get x --timeout 10"));
-            pass(Duration::from_millis(100));
+            sleep_for(Duration::from_millis(100));
             replicas.daemons[leader].signal(Signal::CONT);
             read.join().expect("no panic")
         });
@@ -506,12 +506,12 @@ fn a_wiped_replica_replaces_its_old_member() {
     let fixture = Fixture::new();
     let mut replicas = Replicas::start(&fixture, 3);
     replicas.run("put x 1").ended_with(0);
-    let before = nodes(&replicas);
+    let before = node_ids(&replicas);
     replicas.daemons[2].kill();
     fs::remove_dir_all(replicas.daemons[2].state_dir().join("journal")).expect("a journal");
     replicas.daemons[2].start();
     until_true("the wiped replica is a voter again", SOON, || {
-        let now = nodes(&replicas);
+        let now = node_ids(&replicas);
         now.len() == 3 && now != before && replicas.voters() == 3
     });
     replicas.daemons[0].kill();
@@ -539,7 +539,7 @@ fn replicas_are_added_and_removed_by_hand() {
     let removed = replicas.leader();
     replicas.run(&format!("remove c{removed} --timeout 20"));
     until_true("two replicas are left", SOON, || {
-        nodes(&replicas).len() == 2
+        node_ids(&replicas).len() == 2
     });
     assert_eq!(replicas.run("get x").ended_with(0).stdout, "1\n");
     let wrong = replicas.run("remove unknown").ended_with(2);
@@ -553,7 +553,7 @@ fn replicas_are_added_and_removed_by_hand() {
 }
 
 /// Returns the node ids of the members. A node id identifies a replica's storage.
-fn nodes(replicas: &Replicas<'_>) -> Vec<String> {
+fn node_ids(replicas: &Replicas<'_>) -> Vec<String> {
     let members = replicas.run("members --json").ended_with(0).json();
     let members = members["members"].as_array().expect("a list").clone();
     let node = |member: &Value| member["node"].as_str().map(ToOwned::to_owned);

@@ -33,7 +33,7 @@ fn task_resumes_on_another_worker_after_shutdown() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let address = master.address();
-    let mut first = Daemon::worker(&fixture, "w1", &address, 1);
+    let mut first_worker = Daemon::worker(&fixture, "w1", &address, 1);
     let started = fixture.work().join("started");
     let script = format!(
         "if [ -e step.chk ]; then echo resumed at $(cat step.chk); exit 0; fi; \
@@ -43,7 +43,7 @@ fn task_resumes_on_another_worker_after_shutdown() {
     let line = format!("submit --project p --checkpoint '*.chk' -- {}", sh(&script));
     fixture.run(line, SOON).ended_with(0);
     until_true("the task runs", SOON, || started.exists());
-    assert!(first.leave().success());
+    assert!(first_worker.stop().success());
     let _second = Daemon::worker(&fixture, "w2", &address, 1);
     let ended = fixture.run("wait --project p last", SOON).ended_with(0);
     assert!(ended.stdout.contains("resumed at 7"), "{ended:?}");
@@ -164,7 +164,7 @@ fn code_85_without_a_new_checkpoint_fails_and_names_the_pattern() {
 fn a_save_that_needs_sigkill_leaves_the_previous_snapshot() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
-    let mut first = Daemon::worker(&fixture, "w1", &master.address(), 1);
+    let mut first_worker = Daemon::worker(&fixture, "w1", &master.address(), 1);
     let marker = fixture.work().join("mark");
     let script = format!(
         // Attempt 1 saves normally. Attempt 2 corrupts `state` and ignores SIGTERM. Attempt 3 must
@@ -182,7 +182,7 @@ fn a_save_that_needs_sigkill_leaves_the_previous_snapshot() {
         marker.exists()
     });
 
-    assert!(first.leave().success());
+    assert!(first_worker.stop().success());
     let _second = Daemon::worker(&fixture, "w2", &master.address(), 1);
 
     assert_eq!(
@@ -195,7 +195,7 @@ fn a_save_that_needs_sigkill_leaves_the_previous_snapshot() {
 fn worker_shutdown_waits_for_a_slow_save_in_a_child_process() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
-    let mut first = Daemon::worker(&fixture, "w1", &master.address(), 1);
+    let mut first_worker = Daemon::worker(&fixture, "w1", &master.address(), 1);
     let marker = fixture.work().join("mark");
     let program = format!(
         "[ -e state ] && exec cat state; trap 'sleep 11; echo saved > state; exit' TERM; touch {}; while :; do sleep 0.05; done",
@@ -213,7 +213,7 @@ fn worker_shutdown_waits_for_a_slow_save_in_a_child_process() {
         .ended_with(0);
     until_true("the task runs", SOON, || marker.exists());
 
-    assert!(first.leave().success());
+    assert!(first_worker.stop().success());
     let _second = Daemon::worker(&fixture, "w2", &master.address(), 1);
 
     assert_eq!(
@@ -226,7 +226,7 @@ fn worker_shutdown_waits_for_a_slow_save_in_a_child_process() {
 fn task_resumes_if_sigterm_reaches_it_before_its_worker() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
-    let mut first = Daemon::worker(&fixture, "w1", &master.address(), 1);
+    let mut first_worker = Daemon::worker(&fixture, "w1", &master.address(), 1);
     let script = format!(
         "[ -e state ] && exec echo second; trap 'echo > state; exit 0' TERM; echo first; sleep 1; echo $$ > {}; while :; do sleep 0.01; done",
         fixture.work().join("pid").display()
@@ -250,7 +250,7 @@ fn task_resumes_if_sigterm_reaches_it_before_its_worker() {
     until_true("the task has exited", SOON, || {
         rustix::process::test_kill_process(pid).is_err()
     });
-    assert!(first.leave().success());
+    assert!(first_worker.stop().success());
     let _second = Daemon::worker(&fixture, "w2", &master.address(), 1);
 
     assert_eq!(
@@ -447,7 +447,7 @@ fn stopping_worker_uploads_its_snapshot_to_a_restarted_master() {
     });
     master.start();
 
-    assert!(worker.leave().success());
+    assert!(worker.stop().success());
     // The user gets the snapshot although no worker is connected.
     fixture.run("cancel last", SOON).ended_with(0);
     assert_eq!(fixture.run("wait last", SOON).ended_with(5).stdout, "1\n");
@@ -607,7 +607,7 @@ fn resumed_task_sums_its_run_times_and_counts_once() {
     );
 
     assert!(result.ended_with(0).last_json()["seconds"].as_f64() >= Some(1.0));
-    assert!(foreman.leave().success());
+    assert!(foreman.stop().success());
     let usage = fixture
         .run(
             format!("usage --by site --csv {}", foreman.state_dir().display()),

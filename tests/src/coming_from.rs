@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 use muster_testkit::{require_program, skip};
 
 use crate::exec::script;
-use crate::fixture::{Fixture, finished};
+use crate::fixture::{Fixture, run_to_end};
 use crate::wait::SOON;
 
 const PAGE: &str = include_str!("../../docs/start/coming-from.md");
 
 /// Returns the rows of the page's first table: the other tool's command and Muster's equivalent.
-fn pairs() -> Vec<(String, String)> {
+fn example_commands() -> Vec<(String, String)> {
     let rows = PAGE.lines().skip_while(|line| !line.starts_with("|---"));
     let rows = rows.skip(1).take_while(|line| line.starts_with('|'));
     let command = |cell: &str| cell.trim().trim_matches('`').replace("\\|", "|");
@@ -76,7 +76,7 @@ fn is_usable_or_skip(program: &str) -> bool {
 #[test]
 fn muster_matches_the_other_tool_in_each_example() {
     let fixture = Fixture::new();
-    let pairs = pairs();
+    let pairs = example_commands();
     assert!(pairs.len() > 15, "the table is read: {pairs:?}");
     for (number, (theirs, ours)) in pairs.iter().enumerate() {
         let program = ["parallel", "sbatch", "xargs", "make"];
@@ -95,7 +95,7 @@ fn muster_matches_the_other_tool_in_each_example() {
                 .replace("exec sh'", "exec sh\"");
             let mut command = script(&fixture, &text);
             command.current_dir(&dir).env("HOME", fixture.path("home"));
-            let result = finished(command, SOON).ended_with(0);
+            let result = run_to_end(command, SOON).ended_with(0);
             let mut lines: Vec<String> = result.stdout.lines().map(str::to_owned).collect();
             lines.sort();
             (lines, files(&dir))

@@ -112,11 +112,11 @@ fn a_daemon_writes_its_port_file_when_ready_and_removes_it_at_its_end() {
     let mut foreman = Daemon::foreman(&fixture, "s", &[master.address()]);
     for daemon in [&mut foreman, &mut master] {
         let before = daemon.address();
-        assert!(daemon.leave().success(), "{}", daemon.log());
+        assert!(daemon.stop().success(), "{}", daemon.log());
         assert!(!daemon.port_file().exists());
         daemon.start();
         assert_eq!(daemon.address(), before, "the port is the same");
-        assert!(daemon.leave().success(), "{}", daemon.log());
+        assert!(daemon.stop().success(), "{}", daemon.log());
     }
 }
 
@@ -132,12 +132,12 @@ fn a_second_process_with_the_same_state_directory_is_refused() {
     until_true("the worker is connected", SOON, || {
         count_links(&fixture) == 2
     });
-    for (first, line) in [
+    for (running_daemon, line) in [
         (&master, "master --project p".to_owned()),
         (&foreman, format!("foreman --site s --parent {address}")),
         (&worker, format!("worker {address}")),
     ] {
-        let state = first.state_dir().display().to_string();
+        let state = running_daemon.state_dir().display().to_string();
         let line = format!("{line} --listen 127.0.0.1:0 --state-dir {state}");
         let result = fixture.run(line, SOON).ended_with(1);
         let message = result.stderr.lines().last().unwrap_or_default();
@@ -175,7 +175,7 @@ fn journals_are_verified() {
         .run("submit --project p --wait --array 1-50 -- true", SOON)
         .ended_with(0);
     drop(worker);
-    assert!(master.leave().success());
+    assert!(master.stop().success());
     let state = master.state_dir();
     let state_path = state.display().to_string();
     let verify = || fixture.run(format!("journal verify {state_path}"), SOON);
@@ -192,8 +192,8 @@ fn journals_are_verified() {
     // A torn write at the end is not corruption. It is reported, and the next start removes it.
     let segment = last_segment(&state);
     let mut bytes = fs::read(&segment).expect("a segment");
-    let used = 1 + bytes.iter().rposition(|byte| *byte != 0).expect("records");
-    bytes[used + GAP..used + GAP + 13].fill(0x55);
+    let used_bytes = 1 + bytes.iter().rposition(|byte| *byte != 0).expect("records");
+    bytes[used_bytes + RECORD_END_MARGIN..used_bytes + RECORD_END_MARGIN + 13].fill(0x55);
     fs::write(&segment, bytes).expect("the segment is written");
     let result = verify().ended_with(0);
     assert!(result.stdout.contains("unacknowledged"), "{result:#?}");
@@ -203,13 +203,13 @@ fn journals_are_verified() {
         "{}",
         master.log()
     );
-    assert!(master.leave().success());
+    assert!(master.stop().success());
     verify().ended_with(0);
 
     // A flipped bit before the end is corruption: the error names the file, and the master refuses
     // to start.
     let mut bytes = fs::read(&segment).expect("a segment");
-    bytes[used / 2] ^= 0x40;
+    bytes[used_bytes / 2] ^= 0x40;
     fs::write(&segment, bytes).expect("the segment is written");
     let result = verify().ended_with(4);
     assert!(
@@ -249,26 +249,28 @@ fn bench_reports_have_their_fields() {
         let line = format!("bench dispatch --tasks 200 --json {extra_options}");
         fixture.run(line, LONG).ended_with(0).json()
     };
-    let (null, real) = (bench("--null"), bench(""));
-    for bench in [&null, &real] {
+    let (without_processes, with_processes) = (bench("--null"), bench(""));
+    for bench in [&without_processes, &with_processes] {
         assert_eq!(bench["schema"], "muster.bench.dispatch/1");
         assert_eq!(bench["tasks"], 200);
         assert_eq!(bench["failed"], 0);
-        for positive in ["seconds", "tasks_per_s"] {
+        for field in ["seconds", "tasks_per_s"] {
             assert!(
-                bench[positive].as_f64().is_some_and(|value| value > 0.0),
-                "{positive}: {bench}"
+                bench[field].as_f64().is_some_and(|value| value > 0.0),
+                "{field}: {bench}"
             );
         }
     }
     for compared in ["spawn_limit_per_s", "ratio"] {
         assert!(
-            null.get(compared).is_some_and(Value::is_null),
-            "no process was started: {null}"
+            without_processes.get(compared).is_some_and(Value::is_null),
+            "no process was started: {without_processes}"
         );
         assert!(
-            real[compared].as_f64().is_some_and(|value| value > 0.0),
-            "{compared}: {real}"
+            with_processes[compared]
+                .as_f64()
+                .is_some_and(|value| value > 0.0),
+            "{compared}: {with_processes}"
         );
     }
 }
@@ -308,4 +310,4 @@ fn last_segment(state: &Path) -> PathBuf {
 }
 
 /// Bytes to skip after the last nonzero byte to get past the last record, which may end in zeros.
-const GAP: usize = 16;
+const RECORD_END_MARGIN: usize = 16;

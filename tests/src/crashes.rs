@@ -14,7 +14,7 @@ use crate::daemon::Daemon;
 use crate::fixture::{Fixture, Running, is_soak, sh};
 use crate::ledger::{Ledger, Line};
 use crate::rng::Rng;
-use crate::wait::{LONG, SOON, pass, span, until_true};
+use crate::wait::{LONG, SOON, sleep_for, span, until_true};
 
 #[test]
 fn every_task_has_one_outcome_although_processes_are_killed() {
@@ -30,10 +30,10 @@ fn every_task_has_one_outcome_although_processes_are_killed() {
         scenario.check_status_for(Duration::from_millis(200 + rng.below(1_000)));
         scenario.inject(kind, &mut rng);
     }
-    scenario.end(tasks, |ledger, accounted| {
-        let any_finished = accounted.iter().any(|(_, tasks)| !tasks.is_empty());
+    scenario.end(tasks, |ledger, finished_at_kill| {
+        let any_finished = finished_at_kill.iter().any(|(_, tasks)| !tasks.is_empty());
         assert!(any_finished, "some tasks had ended before a kill");
-        for (note, finished) in accounted {
+        for (note, finished) in finished_at_kill {
             let started_later = started_after(ledger, note);
             let repeated: Vec<&u64> = started_later.intersection(finished).collect();
             assert!(
@@ -153,7 +153,7 @@ impl<'a> Scenario<'a> {
             if result.code == Some(0) {
                 assert_sums(&result.json());
             }
-            pass(Duration::from_millis(50));
+            sleep_for(Duration::from_millis(50));
         }
     }
 
@@ -173,7 +173,8 @@ impl<'a> Scenario<'a> {
                 // count as repeats.
                 let note = format!("{note}, dead");
                 self.ledger.note(&note);
-                self.finished_at_kill.push((note, self.journaled()));
+                self.finished_at_kill
+                    .push((note, self.finished_in_journal()));
                 self.master.start();
             }
             Fault::KillForeman => self.foremen[foreman].kill_and_start(),
@@ -185,7 +186,7 @@ impl<'a> Scenario<'a> {
 
     /// Returns the tasks with an outcome in the master's journal, where outcomes are `accounted`
     /// events.
-    fn journaled(&self) -> BTreeSet<u64> {
+    fn finished_in_journal(&self) -> BTreeSet<u64> {
         let state = self.master.state_dir().display().to_string();
         let export = self
             .fixture
@@ -205,15 +206,15 @@ impl<'a> Scenario<'a> {
     /// `check_ledger`.
     fn end(mut self, tasks: u64, check_ledger: impl FnOnce(&Ledger, &[(String, BTreeSet<u64>)])) {
         let waited = self.wait_command.finish(LONG).ended_with(0);
-        let mut outcomes: BTreeMap<u64, u64> = BTreeMap::new();
+        let mut outcome_counts: BTreeMap<u64, u64> = BTreeMap::new();
         for outcome in waited.json_lines() {
             assert_eq!(outcome["ok"], true, "{outcome}");
-            *outcomes
+            *outcome_counts
                 .entry(outcome["task"].as_u64().expect("a task"))
                 .or_default() += 1;
         }
         let expected: BTreeMap<u64, u64> = (1..=tasks).map(|task| (task, 1)).collect();
-        assert_eq!(outcomes, expected, "one outcome for each task");
+        assert_eq!(outcome_counts, expected, "one outcome for each task");
         let status = self.fixture.status("--project p");
         assert_sums(&status);
         let count = |name: &str| status["tasks"][name].as_u64();
@@ -223,7 +224,7 @@ impl<'a> Scenario<'a> {
             "{status}"
         );
         check_ledger(&self.ledger, &self.finished_at_kill);
-        assert!(self.master.leave().success());
+        assert!(self.master.stop().success());
     }
 }
 

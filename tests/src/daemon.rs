@@ -10,7 +10,7 @@ use muster_testkit::reserve_port;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::fixture::{CommandLine, Fixture};
-use crate::wait::{SOON, pass, until};
+use crate::wait::{SOON, sleep_for, until};
 
 /// A daemon process with its own state directory. It is killed on drop.
 pub struct Daemon<'a> {
@@ -214,17 +214,17 @@ impl<'a> Daemon<'a> {
     /// Suspends the daemon for `time`.
     pub fn pause(&self, time: Duration) {
         self.signal(Signal::STOP);
-        pass(time);
+        sleep_for(time);
         self.signal(Signal::CONT);
     }
 
     /// Stops the daemon with SIGTERM, and returns its exit status.
-    pub fn leave(&mut self) -> ExitStatus {
-        self.leave_by(Signal::TERM)
+    pub fn stop(&mut self) -> ExitStatus {
+        self.stop_with(Signal::TERM)
     }
 
     /// Stops the daemon with `signal`, and returns its exit status.
-    pub fn leave_by(&mut self, signal: Signal) -> ExitStatus {
+    pub fn stop_with(&mut self, signal: Signal) -> ExitStatus {
         self.signal(signal);
         let mut child = self.child.take().expect("the daemon was started");
         until(&format!("{} leaves", self.name), SOON, || {

@@ -75,12 +75,12 @@ fn output_inherits_the_directorys_default_acl() {
     );
     fixture.run(line, SOON).ended_with(0);
 
-    let [out, mine] = ["out", "mine"].map(|name| {
+    let [task_output, created_directly] = ["out", "mine"].map(|name| {
         let (path, mut list) = (dir.join(name), [0_u8; 256]);
         let length = rustix::fs::getxattr(&path, "system.posix_acl_access", &mut list).expect(name);
         (path.metadata().expect(name).mode(), list[..length].to_vec())
     });
-    assert_eq!(out, mine);
+    assert_eq!(task_output, created_directly);
 }
 
 #[test]
@@ -156,7 +156,7 @@ fn run_generated(seed: u64, sites: u32) -> (String, Vec<String>) {
 /// Waits for the file system's clock to advance. Otherwise the inputs would count as just modified,
 /// and Muster would not use the fast path for them.
 fn wait_for_mtime_tick() {
-    crate::wait::pass(Duration::from_millis(50));
+    crate::wait::sleep_for(Duration::from_millis(50));
 }
 
 #[test]
@@ -168,7 +168,9 @@ fn a_private_directory_stays_private_and_a_replaced_file_keeps_its_access_list()
     let shell = |line: &str| {
         let mut command = std::process::Command::new("sh");
         command.args(["-c", line]).current_dir(fixture.work());
-        crate::fixture::finished(command, LONG).ended_with(0).stdout
+        crate::fixture::run_to_end(command, LONG)
+            .ended_with(0)
+            .stdout
     };
     let before = shell("echo old > a; chmod 600 a; setfacl -m u:1:rw a; getfacl -n a");
 

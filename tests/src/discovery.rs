@@ -7,8 +7,8 @@ use muster_transport::clock::Clock;
 use serde_json::Value;
 
 use crate::daemon::Daemon;
-use crate::fixture::{Fixture, finished};
-use crate::wait::{LONG, SOON, pass, until_true};
+use crate::fixture::{Fixture, run_to_end};
+use crate::wait::{LONG, SOON, sleep_for, until_true};
 
 fn master<'a>(fixture: &'a Fixture, project: &str, catalog: &str) -> Daemon<'a> {
     let line = format!("master --project {project} --catalog {catalog}");
@@ -27,7 +27,7 @@ fn worker<'a>(fixture: &'a Fixture, name: &str, site: &str, catalog: &str) -> Da
 }
 
 /// Returns the name and slot count of each foreman or worker connected to the project's master.
-fn slots(fixture: &Fixture, project: &str, catalog: &str) -> Vec<(String, u64)> {
+fn slots_by_peer(fixture: &Fixture, project: &str, catalog: &str) -> Vec<(String, u64)> {
     let result = fixture.run(
         format!("status --project {project} --catalog {catalog} --json"),
         SOON,
@@ -64,7 +64,7 @@ fn weights_in_the_catalog_divide_the_sites() {
     let _worker = worker(&fixture, "a", "a", &address);
     for project in ["p1", "p2"] {
         until_true("the master has the site", SOON, || {
-            !slots(&fixture, project, &address).is_empty()
+            !slots_by_peer(&fixture, project, &address).is_empty()
         });
         let line =
             format!("submit --project {project} --catalog {address} --array 1-3 -- sleep 2000");
@@ -102,7 +102,7 @@ fn processes_connect_in_any_start_order() {
         let clock = Clock::start();
         for project in ["p1", "p2"] {
             until_true("a project has both sites", SOON, || {
-                slots(&fixture, project, &address) == both_sites_with_slots(1)
+                slots_by_peer(&fixture, project, &address) == both_sites_with_slots(1)
             });
         }
         println!("{order:?}: found after {} ms", clock.now().0 / 1_000);
@@ -127,10 +127,10 @@ fn foremen_follow_a_project_to_another_port_and_name() {
     let _worker = worker(&fixture, "a", "a", &address);
     let expected_slots = vec![("a".to_owned(), 1)];
     until_true("the site is connected", SOON, || {
-        slots(&fixture, "p1", &address) == expected_slots
+        slots_by_peer(&fixture, "p1", &address) == expected_slots
     });
     let old_address = first.address();
-    assert!(first.leave().success());
+    assert!(first.stop().success());
     until_true("the project is unregistered", SOON, || {
         projects(&fixture, &address).is_empty()
     });
@@ -139,10 +139,10 @@ fn foremen_follow_a_project_to_another_port_and_name() {
     first.start();
     assert_ne!(first.address(), old_address);
     until_true("the site has reconnected", SOON, || {
-        slots(&fixture, "p1", &address) == expected_slots
+        slots_by_peer(&fixture, "p1", &address) == expected_slots
     });
     // Restart the same state directory under another project name.
-    assert!(first.leave().success());
+    assert!(first.stop().success());
     let state = first.state_dir().display().to_string();
     let mut renamed = fixture.muster(format!(
         "master --project p9 --catalog {address} --state-dir {state}"
@@ -150,7 +150,7 @@ fn foremen_follow_a_project_to_another_port_and_name() {
     renamed.args(["--listen", "127.0.0.1:0"]);
     let mut renamed = crate::fixture::Running::start(renamed);
     until_true("the site serves the renamed project", SOON, || {
-        slots(&fixture, "p9", &address) == expected_slots
+        slots_by_peer(&fixture, "p9", &address) == expected_slots
     });
     assert_eq!(projects(&fixture, &address), ["p9"]);
     renamed.child().kill().expect("the master is running");
@@ -175,7 +175,7 @@ fn work_continues_without_the_catalog() {
     let _worker = worker(&fixture, "a", "a", &address);
     let expected_slots = vec![("a".to_owned(), 1)];
     until_true("the site is connected", SOON, || {
-        slots(&fixture, "p", &address) == expected_slots
+        slots_by_peer(&fixture, "p", &address) == expected_slots
     });
     catalog.kill();
     let master_address = master.address();
@@ -191,10 +191,10 @@ fn work_continues_without_the_catalog() {
     // The foreman can reconnect without the catalog, because the master keeps its address.
     master.kill_and_start();
     run_tasks("1-50");
-    pass(Duration::from_millis(500));
+    sleep_for(Duration::from_millis(500));
     catalog.start();
     until_true("all are registered again", SOON, || {
-        slots(&fixture, "p", &address) == expected_slots
+        slots_by_peer(&fixture, "p", &address) == expected_slots
     });
     let sites = fixture.run(format!("sites --catalog {address} --json"), SOON);
     assert_eq!(sites.ended_with(0).json()["sites"][0]["site"], "a");
@@ -211,12 +211,12 @@ fn a_worker_without_a_foreman_works_for_a_master() {
     let mut first = master(&fixture, "p1", &address);
     let expected_slots = vec![("w".to_owned(), 1)];
     until_true("the worker serves p1", SOON, || {
-        slots(&fixture, "p1", &address) == expected_slots
+        slots_by_peer(&fixture, "p1", &address) == expected_slots
     });
     let _second = master(&fixture, "p2", &address);
-    assert!(first.leave().success());
+    assert!(first.stop().success());
     until_true("the worker serves p2", SOON, || {
-        slots(&fixture, "p2", &address) == expected_slots
+        slots_by_peer(&fixture, "p2", &address) == expected_slots
     });
 }
 
@@ -229,7 +229,7 @@ fn a_process_without_a_parent_or_catalog_is_refused() {
         for catalog in [None, Some("")] {
             let mut command = fixture.muster(line);
             command.envs(catalog.map(|catalog| ("MUSTER_CATALOG", catalog)));
-            let result = finished(command, SOON).ended_with(2);
+            let result = run_to_end(command, SOON).ended_with(2);
             assert!(result.stderr.contains("MU0714"), "{result:?}");
         }
     }
@@ -242,21 +242,21 @@ fn net_check_reports_the_failing_step() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let address = master.address();
-    let check = |command: &str, code| {
-        let result = fixture.run(command, SOON).ended_with(code).json();
+    let last_check_step = |command: &str, exit_status| {
+        let result = fixture.run(command, SOON).ended_with(exit_status).json();
         let steps = result["steps"].as_array().expect("a list").clone();
         let last = steps.last().expect("a step").clone();
         (last["step"].to_string(), last["text"].to_string())
     };
     let line = format!("net check --json {address}");
     // A successful check reaches the last step, which tests the packet size.
-    assert_eq!(check(&line, 0).0, "\"packet size\"");
+    assert_eq!(last_check_step(&line, 0).0, "\"packet size\"");
     let other_keys = fixture.path("other-keys");
-    let (step, text) = check(&format!("{line} --keys {}", other_keys.display()), 1);
+    let (step, text) = last_check_step(&format!("{line} --keys {}", other_keys.display()), 1);
     assert_eq!(step, "\"certificate\"");
     assert!(text.contains("another federation"), "{text}");
-    master.leave();
-    let (step, text) = check(&line, 1);
+    master.stop();
+    let (step, text) = last_check_step(&line, 1);
     assert_eq!(step, "\"UDP\"");
     assert!(text.contains("no process listens"), "{text}");
 }
@@ -291,7 +291,7 @@ fn a_worker_whose_foreman_cannot_be_reached_works_for_a_master() {
     let _master = master(&fixture, "p", &address);
     let expected_slots = vec![("far".to_owned(), 0), ("w".to_owned(), 1)];
     until_true("the worker connects to the master", SOON, || {
-        slots(&fixture, "p", &address) == expected_slots
+        slots_by_peer(&fixture, "p", &address) == expected_slots
     });
 }
 

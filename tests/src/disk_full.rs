@@ -14,7 +14,7 @@ use serde_json::Value;
 use muster_frontend::ClientError;
 
 use crate::daemon::Daemon;
-use crate::fixture::{Fixture, Running, finished, sh};
+use crate::fixture::{Fixture, Running, run_to_end, sh};
 use crate::wait::{LONG, SOON, until_true};
 
 /// While the master's disk is full, running tasks continue and their results wait. Afterwards, all
@@ -36,7 +36,7 @@ fn a_master_with_a_full_disk_loses_no_result() {
         "echo $1 >> '{0}'; until [ -e '{0}.go' ]; do :; done; printf 'result %s' $1 > $1.out",
         ledger.display()
     );
-    let mut ensemble = fixture
+    let mut run_command = fixture
         .muster(format!(
             "run --master {address} --output {{}}.out -- {} task {{}} ::: a b",
             sh(&script)
@@ -52,15 +52,15 @@ fn a_master_with_a_full_disk_loses_no_result() {
     until_true("both tasks run", SOON, || started_count() == 2);
     disk.fill();
     fs::write(ledger.with_extension("go"), "").expect("the file that releases the tasks");
-    let note = "the disk is full";
+    let warning = "the disk is full";
     until_true("the status warns", SOON, || {
         let status = fixture.run(format!("status --master {address}"), SOON);
-        status.stdout.contains(note)
+        status.stdout.contains(warning)
     });
     disk.free();
     let mut ended = None;
     until_true("the work continues without a restart", LONG, || {
-        ended = ensemble.try_wait().expect("a child");
+        ended = run_command.try_wait().expect("a child");
         ended.is_some()
     });
     assert!(ended.is_some_and(|status| status.success()));
@@ -72,7 +72,7 @@ fn a_master_with_a_full_disk_loses_no_result() {
     }
     assert_eq!(started_count(), 2, "no task has run twice");
     let status = fixture.run(format!("status --master {address}"), SOON);
-    assert!(!status.stdout.contains(note), "{}", status.stdout);
+    assert!(!status.stdout.contains(warning), "{}", status.stdout);
 }
 
 /// A master that cannot write its journal rejects submits with a reason, and accepts them again
@@ -87,16 +87,17 @@ fn a_master_whose_journal_is_full_refuses_submits() {
     let address = master.address();
     disk.fill();
     // Make the submit larger than the journal's preallocated space.
-    let long = "x".repeat(20_000);
-    let large_submit = format!("submit --master {address} --array 1-4000 -- echo {{}} {long}");
-    let first = Running::start(fixture.muster(large_submit));
-    let note = "the journal cannot be written";
+    let long_argument = "x".repeat(20_000);
+    let large_submit =
+        format!("submit --master {address} --array 1-4000 -- echo {{}} {long_argument}");
+    let blocked_submit = Running::start(fixture.muster(large_submit));
+    let warning = "the journal cannot be written";
     let status = || {
         fixture
             .run(format!("status --master {address}"), SOON)
             .stdout
     };
-    until_true("the status warns", LONG, || status().contains(note));
+    until_true("the status warns", LONG, || status().contains(warning));
     let small_submit = format!("submit --master {address} -- true");
     let clock = Clock::start();
     let refused = fixture.run(small_submit.as_str(), SOON).ended_with(1);
@@ -107,8 +108,8 @@ fn a_master_whose_journal_is_full_refuses_submits() {
     );
     disk.free();
     // The large submit was blocked all this time, and now succeeds.
-    first.finish(LONG).ended_with(0);
-    until_true("there is space", SOON, || !status().contains(note));
+    blocked_submit.finish(LONG).ended_with(0);
+    until_true("there is space", SOON, || !status().contains(warning));
     fixture.run(small_submit.as_str(), SOON).ended_with(0);
     let all = fixture.status(&format!("--master {address}"));
     assert_eq!(all["tasks"]["submitted"], 4_001);
@@ -143,20 +144,20 @@ fn a_foreman_whose_journal_is_full_loses_no_result() {
             SOON,
         )
         .ended_with(0);
-    let note = "the journal cannot be written";
+    let warning = "the journal cannot be written";
     let status = || {
         fixture
             .run(format!("status --master {address}"), SOON)
             .stdout
     };
-    until_true("the status warns", LONG, || status().contains(note));
+    until_true("the status warns", LONG, || status().contains(warning));
     disk.free();
     let ended = fixture.run(format!("wait --master {address} all --json"), LONG);
     let ended = ended.ended_with(0).json_lines();
     assert_eq!(ended.len(), tasks);
     let ran_once = |outcome: &Value| outcome["attempts"] == 1;
     assert!(ended.iter().all(ran_once), "no task has run twice");
-    until_true("there is space", SOON, || !status().contains(note));
+    until_true("there is space", SOON, || !status().contains(warning));
 }
 
 /// A site with a 24 MiB disk processes eight 8 MiB inputs in turn (guarantee X7).
@@ -215,7 +216,7 @@ fn task_with_oversized_input_moves_to_another_worker() {
     assert!(sent.is_some_and(|sent| sent < 1 << 20), "{sent:?}");
     let _large = Daemon::worker(&fixture, "large", &address, 1);
     let result = running.finish(LONG).ended_with(0);
-    assert_eq!(result.stdout, fixture.sum_of("in"));
+    assert_eq!(result.stdout, fixture.cksum_of("in"));
     assert!(result.stderr.contains("1 retried"), "{result:?}");
 }
 
@@ -272,7 +273,7 @@ fn a_task_in_place_that_fills_its_disk_fails() {
     command.current_dir(fixture.work().join("study"));
     fixture.write("study/out", "");
 
-    let result = finished(command, SOON).ended_with(1);
+    let result = run_to_end(command, SOON).ended_with(1);
 
     assert!(result.stderr.contains("may be truncated"), "{result:?}");
 }
@@ -295,7 +296,7 @@ fn local_run_succeeds_when_total_files_exceed_the_disk() {
         .ended_with(1);
     assert_eq!(
         result.stdout,
-        String::from_iter(names.iter().map(|name| fixture.sum_of(name)))
+        String::from_iter(names.iter().map(|name| fixture.cksum_of(name)))
     );
     let refusal = ClientError::NoRoom {
         path: "large".into(),
@@ -372,7 +373,7 @@ fn read_eight_inputs(fixture: &Fixture, master: &str) {
     for (n, name) in (0..).zip(&names) {
         fixture.write(name, contents(n));
     }
-    let expected: String = names.iter().map(|name| fixture.sum_of(name)).collect();
+    let expected: String = names.iter().map(|name| fixture.cksum_of(name)).collect();
     let names = names.join(" ");
     let line = format!("run --quiet --keep-order --master {master} -- cksum {{}} ::: {names}");
     let result = fixture.run(line, LONG).ended_with(0);

@@ -339,8 +339,8 @@ fn large_uploads_and_downloads_survive_a_lossy_link() {
         ..NetworkConditions::GOOD
     };
     let link = UdpProxy::start_with(master.address().parse().unwrap(), 1, conditions).unwrap();
-    let whole_ranges = 3 * muster_transfer::SEGMENT_BYTES;
-    let inputs = [("a", whole_ranges), ("b", 17_000_001), ("c", 10)]
+    let three_segments = 3 * muster_transfer::SEGMENT_BYTES;
+    let inputs = [("a", three_segments), ("b", 17_000_001), ("c", 10)]
         .map(|(name, bytes)| (name, Rng::new(bytes).bytes(bytes)));
     inputs
         .iter()

@@ -8,7 +8,7 @@ use rustix::process::Signal;
 
 use crate::fixture::Running;
 use crate::hosts::{Host, Hosts, Process};
-use crate::wait::{LONG, SOON, pass, until_true};
+use crate::wait::{LONG, SOON, sleep_for, until_true};
 
 /// Duration of the simulated election. A real election between distant sites can take this long.
 const ELECTION_TIME: Duration = Duration::from_secs(14);
@@ -31,7 +31,7 @@ fn commands_wait_for_the_election() {
         colleague.muster("makeflow --on p"),
     ]
     .map(Running::start);
-    pass(ELECTION_TIME);
+    sleep_for(ELECTION_TIME);
     signal_majority(&replicas, Signal::CONT);
 
     let [run, status, _] = commands.map(|command| command.finish(LONG).ended_with(0));
@@ -48,12 +48,12 @@ fn commands_wait_for_the_election() {
 fn command_waits_for_election_and_standby_takeover() {
     let hosts = Hosts::new();
     let (owner, replicas) = start_catalog(&hosts);
-    let [first, second] = ["first", "second"].map(|name| hosts.host(name));
-    owner.invite(&first, "--role owner --name first");
-    owner.invite(&second, "--role master --name second");
-    let mut primary = first.start_registered("p");
+    let [primary_host, standby_host] = ["first", "second"].map(|name| hosts.host(name));
+    owner.invite(&primary_host, "--role owner --name first");
+    owner.invite(&standby_host, "--role master --name second");
+    let mut primary = primary_host.start_registered("p");
     owner.output("master allow-standby second --project p");
-    let _standby = second.start("p", "master --project p --standby");
+    let _standby = standby_host.start("p", "master --project p --standby");
     until_true("the standby is in sync", LONG, || {
         owner
             .status("p")
@@ -62,8 +62,8 @@ fn command_waits_for_election_and_standby_takeover() {
 
     signal_majority(&replicas, Signal::STOP);
     primary.kill();
-    let status = Running::start(first.muster("status --project p --json"));
-    pass(ELECTION_TIME);
+    let status = Running::start(primary_host.muster("status --project p --json"));
+    sleep_for(ELECTION_TIME);
     signal_majority(&replicas, Signal::CONT);
 
     // Epoch 2 shows that the standby has taken over.

@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use crate::fixture::{Fixture, finished, is_soak, sh};
+use crate::fixture::{Fixture, is_soak, run_to_end, sh};
 use crate::proc;
 use crate::rng::Rng;
 use crate::wait::LONG;
@@ -25,7 +25,7 @@ fn checksums_from_two_sites_equal_local_ones() {
     let line = "run --quiet --sites 2 --workers 4 --output {/}.sum -- sh -c \"sha256sum '{}' > '{/}.sum'\" :::";
     let mut command = fixture.muster(line);
     command.args(&names);
-    let result = finished(command, LONG).ended_with(0);
+    let result = run_to_end(command, LONG).ended_with(0);
     assert_eq!((result.stdout.as_str(), result.stderr.as_str()), ("", ""));
 
     let local = Command::new("sha256sum")

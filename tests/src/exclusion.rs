@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::fixture::Ran;
+use crate::fixture::RunResult;
 use crate::hosts::Hosts;
 use crate::wait::{SOON, until_true};
 
@@ -48,7 +48,7 @@ fn tasks_stay_away_from_an_excluded_site_and_from_a_worker_behind_a_foreman() {
 }
 
 #[test]
-fn an_embedded_run_is_refused_if_it_excludes_all_its_workers() {
+fn a_local_run_is_refused_if_it_excludes_all_its_workers() {
     let hosts = Hosts::new();
     let host = hosts.host("owner");
     let name = rustix::system::uname();
@@ -74,7 +74,7 @@ fn changing_exclusions_on_resume_keeps_results() {
     );
 }
 
-fn workers_of(result: &Ran) -> Vec<String> {
+fn workers_of(result: &RunResult) -> Vec<String> {
     let outcomes = result.json_lines();
     let names = outcomes
         .iter()

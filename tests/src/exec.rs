@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use rustix::process::Signal;
 
 use crate::daemon::Daemon;
-use crate::fixture::{Fixture, Running, finished, sh};
+use crate::fixture::{Fixture, Running, run_to_end, sh};
 use crate::wait::{SOON, until_true};
 
 /// Builds a command that runs a shell script, with the executable under test in `$MUSTER`.
@@ -38,7 +38,7 @@ fn exec_forwards_streams_and_exit_codes() {
         $MUSTER exec --no-such-option 2> /dev/null; echo $?
         $MUSTER exec --sandbox --input in.txt --output copy -- cp in.txt copy; cmp in.txt copy && echo same
     ";
-    let result = finished(script(&fixture, text), SOON).ended_with(0);
+    let result = run_to_end(script(&fixture, text), SOON).ended_with(0);
     // `x y` is piped input, `a b` is the sorted rest of `in.txt`, and 1 to 5 are `out.txt`. The
     // exit statuses follow: the task's own 7, 137 for SIGKILL, 127 for a missing program, and 125
     // for Muster's own error.
@@ -59,7 +59,7 @@ fn in_place_tasks_use_the_users_directory_and_environment() {
         $MUSTER run -q --in-place --master $MASTER -- sh -c 'echo $OWN > {}; umask >> {}; pwd' ::: a b";
     let mut command = script(&fixture, text);
     command.env("MASTER", &address);
-    let result = finished(command, SOON).ended_with(0);
+    let result = run_to_end(command, SOON).ended_with(0);
     let work = fixture
         .work()
         .canonicalize()
@@ -70,7 +70,10 @@ fn in_place_tasks_use_the_users_directory_and_environment() {
     }
     let mut command = fixture.muster(format!("exec --master {address} -- cat"));
     command.stdin(File::open(fixture.work().join("a")).expect("a file"));
-    assert_eq!(finished(command, SOON).ended_with(0).stdout, "mine\n0027\n");
+    assert_eq!(
+        run_to_end(command, SOON).ended_with(0).stdout,
+        "mine\n0027\n"
+    );
 }
 
 #[test]

@@ -92,8 +92,8 @@ fn site_shares_follow_weights_regardless_of_task_length() {
         });
         let [a, b] = used_tenths();
         let fair_share = f64::from(weights[0]) / f64::from(weights[0] + weights[1]);
-        let share = f64::from(a) / f64::from(a + b) / fair_share;
-        println!("{weights:?}, {tenths:?}: {share:.2} of its share");
-        assert!((0.7..1.3).contains(&share), "{a} and {b}");
+        let ratio_to_fair_share = f64::from(a) / f64::from(a + b) / fair_share;
+        println!("{weights:?}, {tenths:?}: {ratio_to_fair_share:.2} of its share");
+        assert!((0.7..1.3).contains(&ratio_to_fair_share), "{a} and {b}");
     }
 }

@@ -16,7 +16,7 @@ use crate::wait::{LONG, SOON, until_true};
 struct Campuses {
     /// The second byte of the IP addresses, which also appears in the namespace names. It is
     /// derived from the process ID.
-    number: u32,
+    subnet: u32,
     script: Child,
     input: Option<ChildStdin>,
     output: BufReader<ChildStdout>,
@@ -28,10 +28,10 @@ impl Campuses {
             return None;
         }
         // An odd number from 101 to 219, because the networks also use the next number.
-        let number = 101 + std::process::id() % 60 * 2;
+        let subnet = 101 + std::process::id() % 60 * 2;
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/network/campuses.py");
         let mut script = Command::new("python3")
-            .args([script, &format!("far{number}"), &number.to_string()])
+            .args([script, &format!("far{subnet}"), &subnet.to_string()])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
@@ -39,7 +39,7 @@ impl Campuses {
         let input = script.stdin.take();
         let output = BufReader::new(script.stdout.take().expect("a pipe"));
         let mut campuses = Campuses {
-            number,
+            subnet,
             script,
             input,
             output,
@@ -68,8 +68,8 @@ impl Campuses {
     }
 
     /// Returns the prefix that runs a command in the network namespace of `campus`.
-    fn at(&self, campus: &str) -> Vec<String> {
-        let namespace = format!("far{}-{campus}", self.number);
+    fn command_prefix(&self, campus: &str) -> Vec<String> {
+        let namespace = format!("far{}-{campus}", self.subnet);
         ["ip", "netns", "exec", &namespace]
             .map(str::to_owned)
             .into()
@@ -90,19 +90,23 @@ fn work_goes_on_through_nat_a_proxy_and_a_changing_firewall() {
         return;
     };
     let mut fixture = Fixture::with_idle_timeout(Duration::from_secs(2));
-    let number = campuses.number;
-    let proxy = format!("https_proxy=http://10.{}.2.1:8888", number + 1);
-    let proxied_prefix = [campuses.at("two"), vec!["env".to_owned(), proxy]].concat();
-    fixture.set_prefix(campuses.at("home"));
+    let subnet = campuses.subnet;
+    let proxy = format!("https_proxy=http://10.{}.2.1:8888", subnet + 1);
+    let proxied_prefix = [
+        campuses.command_prefix("two"),
+        vec!["env".to_owned(), proxy],
+    ]
+    .concat();
+    fixture.set_prefix(campuses.command_prefix("home"));
     let line = "master --project p --listen 0.0.0.0:9123 --listen-tcp 0.0.0.0:443";
     let master = Daemon::mute(&fixture, "master", line);
     let mut daemons = Vec::new();
     for (name, port, prefix) in [
-        ("one", 9_123, campuses.at("one")),
+        ("one", 9_123, campuses.command_prefix("one")),
         ("two", 443, proxied_prefix),
     ] {
         let campus = if name == "one" { 1 } else { 2 };
-        let address = format!("10.{number}.{campus}.1:{port}");
+        let address = format!("10.{subnet}.{campus}.1:{port}");
         let invite = format!("key invite --role foreman --site {name} --address {address}");
         until_true("the master is ready", SOON, || {
             master.log().contains("ready")
@@ -118,12 +122,8 @@ fn work_goes_on_through_nat_a_proxy_and_a_changing_firewall() {
             format!("worker 127.0.0.1:9124 --site {name} --keys {keys} --cores 4"),
         ] {
             let process = line.split(' ').next().unwrap_or_default().to_owned();
-            daemons.push(Daemon::spawn_with_prefix(
-                &fixture,
-                &format!("{process}-{name}"),
-                line,
-                prefix.clone(),
-            ));
+            let (label, prefix) = (format!("{process}-{name}"), prefix.clone());
+            daemons.push(Daemon::spawn_with_prefix(&fixture, &label, line, prefix));
         }
     }
     until_true("both campuses are linked", SOON, || {

@@ -17,7 +17,7 @@ use crate::fixture::{Fixture, Running, sh};
 use crate::partition::wait_for_partial;
 use crate::rng::Rng;
 use crate::wait::{LONG, SOON, until_true};
-use crate::web::{Page, Web};
+use crate::web::{Reply, WebServer};
 
 const INPUT_BYTES: usize = 16 << 20;
 /// Size of the chunks in which a transfer is verified.
@@ -26,10 +26,10 @@ const VERIFIED_CHUNK_BYTES: usize = 16 << 10;
 /// A master and a foreman, and a large input with its checksum.
 struct Site<'a> {
     fixture: &'a Fixture,
-    address: String,
+    master_address: String,
     _master: Daemon<'a>,
     foreman: Daemon<'a>,
-    sum: String,
+    input_checksum: String,
 }
 
 impl<'a> Site<'a> {
@@ -46,10 +46,10 @@ impl<'a> Site<'a> {
         let sum = String::from_utf8(sum.expect("cksum runs").stdout).expect("text");
         Site {
             fixture,
-            address,
+            master_address: address,
             _master: master,
             foreman,
-            sum,
+            input_checksum: sum,
         }
     }
 
@@ -57,14 +57,16 @@ impl<'a> Site<'a> {
     fn read_input(&self, count: usize) {
         let line = format!(
             "run --quiet --master {} --array 1-{count} --input large -- sh -c 'cksum large; : {{}}'",
-            self.address
+            self.master_address
         );
         let result = self.fixture.run(line, LONG).ended_with(0);
-        assert_eq!(result.stdout, self.sum.repeat(count));
+        assert_eq!(result.stdout, self.input_checksum.repeat(count));
     }
 
     fn status(&self) -> Value {
-        let status = self.fixture.status(&format!("--master {}", self.address));
+        let status = self
+            .fixture
+            .status(&format!("--master {}", self.master_address));
         status["sites"][0].clone()
     }
 }
@@ -118,16 +120,16 @@ fn a_large_file_is_fetched_once_for_all_workers_of_a_host() {
         .into();
     site.read_input(12);
     let status = site.status();
-    for bytes in ["sent_bytes", "fetched_bytes"] {
-        let section = if bytes == "sent_bytes" {
+    for counter in ["sent_bytes", "fetched_bytes"] {
+        let section = if counter == "sent_bytes" {
             &status
         } else {
             &status["cache"]
         };
-        let moved = section[bytes].as_u64().expect("a number");
+        let moved = section[counter].as_u64().expect("a number");
         assert!(
             (INPUT_BYTES as u64..INPUT_BYTES as u64 * 3 / 2).contains(&moved),
-            "{bytes} {moved}: {status}"
+            "{counter} {moved}: {status}"
         );
     }
 }
@@ -155,11 +157,11 @@ fn workers_of_a_site_take_a_large_file_from_each_other() {
     );
     let line = format!(
         "run --quiet --master {} --array 1-6 --input large -- {}",
-        site.address,
+        site.master_address,
         sh(&task)
     );
     let result = fixture.run(line, LONG).ended_with(0);
-    assert_eq!(result.stdout, site.sum.repeat(6));
+    assert_eq!(result.stdout, site.input_checksum.repeat(6));
     // The status counts only open connections, so this number restarts when the workers exit.
     let copies = || site.status()["sent_bytes"].as_f64().expect("a number") / INPUT_BYTES as f64;
     let copies_for_six = copies();
@@ -168,7 +170,7 @@ fn workers_of_a_site_take_a_large_file_from_each_other() {
         "{copies_for_six} copies"
     );
     for mut worker in workers {
-        assert!(worker.leave().success());
+        assert!(worker.stop().success());
     }
     let _late = worker("late");
     site.read_input(1);
@@ -273,12 +275,12 @@ fn damaged_files_of_a_cache_reach_no_task() {
     let foreman = site.foreman.address();
     let mut first = Daemon::worker(&fixture, "w1", &foreman, 1);
     site.read_input(2);
-    assert!(first.leave().success());
+    assert!(first.stop().success());
     assert_eq!(damage(&site.foreman.state_dir()), 1);
     let second = Daemon::worker(&fixture, "w2", &foreman, 1);
     site.read_input(2);
-    let spoiled = site.status()["cache"]["spoiled"].as_u64();
-    assert_eq!(spoiled, Some(1), "{}", site.status());
+    let damaged_count = site.status()["cache"]["spoiled"].as_u64();
+    assert_eq!(damaged_count, Some(1), "{}", site.status());
     assert!(damage(&second.state_dir()) > 0);
     site.read_input(2);
 }
@@ -305,20 +307,20 @@ fn a_site_downloads_a_large_input_from_its_url() {
     // submitter, with the whole file, and the site's requests with `later_responses`.
     // `expected_offsets` lists where each request starts, so `[0, 0]` means one full download by
     // each. `from_master` is the number of bytes that the master has to send to the site.
-    let mut case = |file_contents: &Arc<Vec<u8>>,
-                    later_responses: Vec<Page>,
-                    expected_offsets: &[usize],
-                    from_master: usize| {
+    let mut check_download = |file_contents: &Arc<Vec<u8>>,
+                              later_responses: Vec<Reply>,
+                              expected_offsets: &[usize],
+                              from_master: usize| {
         let pages = [
-            vec![Page::Whole(Arc::clone(file_contents))],
+            vec![Reply::Whole(Arc::clone(file_contents))],
             later_responses,
         ]
         .concat();
-        let web = Web::serve(pages);
+        let web = WebServer::serve(pages);
         fixture.write("data", file_contents.as_slice());
-        let line = read_url(&address, &web);
+        let line = url_task_command(&address, &web);
         let result = fixture.run(line, LONG).ended_with(0);
-        assert_eq!(result.stdout, fixture.sum_of("data"));
+        assert_eq!(result.stdout, fixture.cksum_of("data"));
         assert_eq!(web.asked(), expected_offsets);
         let before = sent;
         sent = status()["links"][0]["sent_bytes"]
@@ -331,34 +333,37 @@ fn a_site_downloads_a_large_input_from_its_url() {
             "{transferred} bytes were sent"
         );
     };
-    let (good, cut, short) = (contents(), contents(), contents());
+    let (intact, resumable, unresumable) = (contents(), contents(), contents());
     let (changed, gone) = (contents(), contents());
-    case(&good, vec![Page::Whole(Arc::clone(&good))], &[0, 0], 0);
+    check_download(&intact, vec![Reply::Whole(Arc::clone(&intact))], &[0, 0], 0);
     let cut_once = vec![
-        Page::Cut(Arc::clone(&cut), 9_000_000),
-        Page::Whole(Arc::clone(&cut)),
+        Reply::Cut(Arc::clone(&resumable), 9_000_000),
+        Reply::Whole(Arc::clone(&resumable)),
     ];
     // The download resumes at the first chunk that was not verified.
     let resume_offset = 9_000_000 / VERIFIED_CHUNK_BYTES * VERIFIED_CHUNK_BYTES;
-    case(&cut, cut_once, &[0, 0, resume_offset], 0);
-    let cut_off = vec![Page::Cut(Arc::clone(&short), 9_000_000), Page::Missing];
-    case(
-        &short,
-        cut_off,
+    check_download(&resumable, cut_once, &[0, 0, resume_offset], 0);
+    let cut_then_missing = vec![
+        Reply::Cut(Arc::clone(&unresumable), 9_000_000),
+        Reply::Missing,
+    ];
+    check_download(
+        &unresumable,
+        cut_then_missing,
         &[0, 0, resume_offset],
         INPUT_BYTES - resume_offset,
     );
-    case(
+    check_download(
         &changed,
-        vec![Page::Whole(contents())],
+        vec![Reply::Whole(contents())],
         &[0, 0],
         INPUT_BYTES,
     );
-    case(&gone, vec![Page::Missing], &[0, 0], INPUT_BYTES);
+    check_download(&gone, vec![Reply::Missing], &[0, 0], INPUT_BYTES);
 }
 
 /// Returns the command line of a task whose input is a URL on `web`.
-fn read_url(master: &str, web: &Web) -> String {
+fn url_task_command(master: &str, web: &WebServer) -> String {
     let url = web.url();
     format!("run --quiet --master {master} --url 'data={url}' -- cksum data")
 }
@@ -372,18 +377,18 @@ fn workers_receive_an_input_while_its_site_downloads_it() {
     let worker = Daemon::worker(&fixture, "w1", &foreman.address(), 1);
     let file_contents = Arc::new(Rng::new(12).bytes(INPUT_BYTES as u64));
     let gate = Arc::new(Barrier::new(2));
-    let halted = Page::Halted(
+    let halted = Reply::Paused(
         Arc::clone(&file_contents),
         INPUT_BYTES / 2,
         Arc::clone(&gate),
     );
-    let web = Web::serve(vec![Page::Whole(Arc::clone(&file_contents)), halted]);
+    let web = WebServer::serve(vec![Reply::Whole(Arc::clone(&file_contents)), halted]);
     fixture.write("data", file_contents.as_slice());
-    let running = Running::start(fixture.muster(read_url(&address, &web)));
+    let running = Running::start(fixture.muster(url_task_command(&address, &web)));
     wait_for_partial(&worker, INPUT_BYTES as u64 / 4);
     gate.wait();
     let result = running.finish(LONG).ended_with(0);
-    assert_eq!(result.stdout, fixture.sum_of("data"));
+    assert_eq!(result.stdout, fixture.cksum_of("data"));
     let status = fixture.status(&format!("--master {address}"));
     let sent = status["links"][0]["sent_bytes"].as_u64();
     assert!(

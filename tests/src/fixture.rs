@@ -124,8 +124,8 @@ impl Fixture {
     }
 
     /// Runs `muster` to completion. Kills it and panics after `limit`.
-    pub fn run(&self, line: impl CommandLine, limit: Duration) -> Ran {
-        finished(self.muster(line), limit)
+    pub fn run(&self, line: impl CommandLine, limit: Duration) -> RunResult {
+        run_to_end(self.muster(line), limit)
     }
 
     /// Returns the status of the master that the options in `master` select, such as `--project p`.
@@ -143,7 +143,7 @@ impl Fixture {
     }
 
     /// Returns the `cksum` output for a file in the working directory.
-    pub fn sum_of(&self, name: &str) -> String {
+    pub fn cksum_of(&self, name: &str) -> String {
         let mut sum = Command::new("cksum");
         let sum = sum.arg(name).current_dir(self.work()).output();
         String::from_utf8_lossy(&sum.expect("cksum runs").stdout).into_owned()
@@ -159,7 +159,7 @@ impl Fixture {
 impl Drop for Fixture {
     fn drop(&mut self) {
         // Repeat, to catch processes that are forked while others are being killed.
-        for _ in 0..SWEEPS {
+        for _ in 0..KILL_ROUNDS {
             proc::kill(&proc::with_mark(&self.mark()));
         }
     }
@@ -208,22 +208,22 @@ pub fn sh(script: &str) -> String {
 
 /// The exit code and output of a finished command.
 #[derive(Debug)]
-pub struct Ran {
+pub struct RunResult {
     /// The exit code, or `None` if a signal killed the process.
     pub code: Option<i32>,
     pub stdout: String,
     pub stderr: String,
 }
 
-impl Ran {
+impl RunResult {
     /// Checks that the exit code is `code`.
-    pub fn ended_with(self, code: i32) -> Ran {
+    pub fn ended_with(self, code: i32) -> RunResult {
         assert_eq!(self.code, Some(code), "{self:#?}");
         self
     }
 
     /// Checks that the command has reported the error with this code, for example `MU0703`.
-    pub fn reported(self, code: &str) -> Ran {
+    pub fn reported(self, code: &str) -> RunResult {
         assert!(self.stderr.contains(&format!("[{code}]")), "{self:#?}");
         self
     }
@@ -255,7 +255,7 @@ pub fn is_soak() -> bool {
 }
 
 /// Runs `command` to completion. Kills it and panics after `limit`.
-pub fn finished(mut command: Command, limit: Duration) -> Ran {
+pub fn run_to_end(mut command: Command, limit: Duration) -> RunResult {
     let description = format!("{command:?}");
     let child = command
         .stdout(Stdio::piped())
@@ -268,7 +268,7 @@ pub fn finished(mut command: Command, limit: Duration) -> Ran {
 pub struct Running {
     child: Child,
     description: String,
-    streams: Vec<thread::JoinHandle<String>>,
+    output_readers: Vec<thread::JoinHandle<String>>,
 }
 
 impl Running {
@@ -293,7 +293,7 @@ impl Running {
         Running {
             child,
             description,
-            streams: stdout.into_iter().chain(stderr).collect(),
+            output_readers: stdout.into_iter().chain(stderr).collect(),
         }
     }
 
@@ -302,15 +302,15 @@ impl Running {
     }
 
     /// Waits for the command to exit. Panics after `limit`.
-    pub fn finish(mut self, limit: Duration) -> Ran {
+    pub fn finish(mut self, limit: Duration) -> RunResult {
         let status = until(&self.description, limit, || {
             self.child.try_wait().expect("a child")
         });
         let mut texts = self
-            .streams
+            .output_readers
             .drain(..)
             .map(|stream| stream.join().expect("no panic"));
-        Ran {
+        RunResult {
             code: status.code(),
             stdout: texts.next().unwrap_or_default(),
             stderr: texts.next().unwrap_or_default(),
@@ -389,4 +389,4 @@ fn build_binary() -> PathBuf {
 
 /// How many times to search for and kill leftover processes. The second round catches forks during
 /// the first, and the third is a safety margin.
-const SWEEPS: usize = 3;
+const KILL_ROUNDS: usize = 3;

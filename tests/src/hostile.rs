@@ -38,7 +38,8 @@ fn peers_without_a_valid_certificate_are_refused() {
             Some(foreign_authority.issue(&user()).expect("a certificate")),
         ),
     ] {
-        let close_reason = wait_for(dial_with(&fixture, address, certificate.as_ref()));
+        let close_reason =
+            block_on_with_timeout(dial_with(&fixture, address, certificate.as_ref()));
         assert!(
             matches!(close_reason, CloseReason::Refused { .. }),
             "{case}: {close_reason:?}"
@@ -47,7 +48,7 @@ fn peers_without_a_valid_certificate_are_refused() {
     }
     // Catalog replicas have valid certificates, but may not connect to masters.
     let catalog = issue(&fixture, Role::Catalog);
-    let close_reason = wait_for(async {
+    let close_reason = block_on_with_timeout(async {
         let link = dial(address, &catalog, LinkKind::Control, &[Role::Master])
             .await
             .expect("a handshake");
@@ -68,7 +69,7 @@ fn peers_that_break_the_protocol_are_disconnected() {
         .chain(invalid_output_names())
     {
         let credentials = issue(&fixture, breach.role);
-        let close_reason = wait_for(send(address, &credentials, &breach.bytes));
+        let close_reason = block_on_with_timeout(send(address, &credentials, &breach.bytes));
         let case = breach.case;
         // Also accept `Restarted`, because a peer that keeps sending after the close may get a QUIC
         // stateless reset.
@@ -94,7 +95,7 @@ fn a_peer_that_never_reads_delays_no_other() {
     let credentials = issue(&fixture, Role::User);
     std::thread::scope(|scope| {
         let send_flood = || {
-            wait_for(async {
+            block_on_with_timeout(async {
                 timeout(FLOOD_DURATION, send_and_never_read(address, &credentials)).await
             })
         };
@@ -121,7 +122,7 @@ struct Violation {
     bytes: Vec<u8>,
 }
 
-fn breach(case: &'static str, role: Role, bytes: &[&[u8]]) -> Violation {
+fn violation(case: &'static str, role: Role, bytes: &[&[u8]]) -> Violation {
     Violation {
         case,
         role,
@@ -133,8 +134,8 @@ fn protocol_violations() -> Vec<Violation> {
     let (user, worker, foreman) = (Role::User, Role::Worker, Role::Foreman);
     let (hello, status) = (hello(), encoded(Status {}));
     // A frame starts with a 4-byte length and a 2-byte type. Replace them in a valid frame.
-    let long = [&(1_u32 << 31).to_le_bytes()[..], &status[4..]].concat();
-    let unknown = [
+    let oversized = [&(1_u32 << 31).to_le_bytes()[..], &status[4..]].concat();
+    let unknown_type = [
         &4_u32.to_le_bytes()[..],
         &999_u16.to_le_bytes(),
         &status[6..],
@@ -143,28 +144,28 @@ fn protocol_violations() -> Vec<Violation> {
     .concat();
     let garbage = vec![0xa5; 4_096];
     vec![
-        breach("random bytes instead of a greeting", user, &[&garbage]),
-        breach("a request instead of a greeting", user, &[&status]),
-        breach("random bytes after the greeting", user, &[&hello, &garbage]),
-        breach("a second greeting", user, &[&hello, &hello]),
-        breach("a frame of two gigabytes", user, &[&hello, &long]),
-        breach("an unknown frame", user, &[&hello, &unknown]),
-        breach(
+        violation("random bytes instead of a greeting", user, &[&garbage]),
+        violation("a request instead of a greeting", user, &[&status]),
+        violation("random bytes after the greeting", user, &[&hello, &garbage]),
+        violation("a second greeting", user, &[&hello, &hello]),
+        violation("a frame of two gigabytes", user, &[&hello, &oversized]),
+        violation("an unknown frame", user, &[&hello, &unknown_type]),
+        violation(
             "a worker that submits",
             worker,
             &[&hello, &encoded(submit("out"))],
         ),
-        breach(
+        violation(
             "a worker that watches",
             worker,
             &[&hello, &encoded(watch())],
         ),
-        breach(
+        violation(
             "a worker that requests the status",
             worker,
             &[&hello, &status],
         ),
-        breach(
+        violation(
             "a foreman that submits",
             foreman,
             &[&hello, &encoded(submit("out"))],
@@ -183,19 +184,19 @@ fn invalid_output_names() -> Vec<Violation> {
         ("an output with a newline", "out.put", "out\nput"),
         ("an output that is a directory itself", "out/a", "out/."),
     ];
-    let escape = |(case, good, bad): (&'static str, &str, &str)| {
+    let patch_name = |(case, good, bad): (&'static str, &str, &str)| {
         let mut bytes = encoded(submit(good));
         replace(&mut bytes, good.as_bytes(), bad.as_bytes());
-        breach(case, Role::User, &[&hello(), &bytes])
+        violation(case, Role::User, &[&hello(), &bytes])
     };
-    cases.map(escape).into()
+    cases.map(patch_name).into()
 }
 
 /// The warnings in a master's log about refused peers.
 struct RefusalLog<'a> {
     fixture: &'a Fixture,
     master: &'a Daemon<'a>,
-    warnings: usize,
+    checked_warnings: usize,
 }
 
 impl<'a> RefusalLog<'a> {
@@ -203,7 +204,7 @@ impl<'a> RefusalLog<'a> {
         RefusalLog {
             fixture,
             master,
-            warnings: 0,
+            checked_warnings: 0,
         }
     }
 
@@ -211,17 +212,17 @@ impl<'a> RefusalLog<'a> {
     /// the master still serves users.
     fn assert_one_more(&mut self, case: &str, expected_text: &str) {
         let line = until(&format!("a line for {case}"), SOON, || {
-            self.lines().get(self.warnings).cloned()
+            self.lines().get(self.checked_warnings).cloned()
         });
         assert!(
             line.contains(expected_text) && line.contains("peer="),
             "{case}: {line}"
         );
         self.fixture.run("status --project p", SOON).ended_with(0);
-        self.warnings += 1;
+        self.checked_warnings += 1;
         assert_eq!(
             self.lines().len(),
-            self.warnings,
+            self.checked_warnings,
             "one line for {case}: {:#?}",
             self.lines()
         );
@@ -328,7 +329,7 @@ async fn dial_with(
     }
 }
 
-fn wait_for<T>(future: impl Future<Output = T>) -> T {
+fn block_on_with_timeout<T>(future: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();

@@ -11,8 +11,8 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use crate::fixture::{CommandLine, Fixture, Ran, finished};
-use crate::wait::{SOON, pass, until, until_true};
+use crate::fixture::{CommandLine, Fixture, RunResult, run_to_end};
+use crate::wait::{SOON, sleep_for, until, until_true};
 
 /// The simulated hosts in one test.
 pub struct Hosts {
@@ -81,7 +81,7 @@ impl Hosts {
     /// date.
     pub fn set_day(&self, day: u64) {
         self.write_day(day);
-        pass(CLOCK_CACHE_TIME);
+        sleep_for(CLOCK_CACHE_TIME);
     }
 
     fn write_day(&self, day: u64) {
@@ -157,8 +157,8 @@ impl<'a> Host<'a> {
     }
 
     /// Runs `muster` to completion.
-    pub fn run(&self, line: impl CommandLine) -> Ran {
-        finished(self.muster(line), SOON)
+    pub fn run(&self, line: impl CommandLine) -> RunResult {
+        run_to_end(self.muster(line), SOON)
     }
 
     /// Runs a command that must succeed, and returns its standard output.

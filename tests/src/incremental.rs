@@ -10,43 +10,43 @@ use std::path::Path;
 
 use muster_proto::rng::Rng;
 
-use crate::fixture::{Fixture, Ran, Running, finished};
+use crate::fixture::{Fixture, RunResult, Running, run_to_end};
 use crate::wait::{LONG, until_true};
 
 /// A generated rule. Its output changes if its inputs, command or environment change. The rule
 /// appends to its output, so that leftovers of an earlier run also show in the result.
 #[derive(Clone)]
 struct Rule {
-    name: u64,
+    number: u64,
     /// The kind of output: 0 is a file that is appended to, 1 a directory, 2 a file in a directory
     /// that the rule creates, and 3 a file in a directory that the rule expects to exist.
-    kind: u64,
+    output_kind: u64,
     inputs: Vec<String>,
-    version: u64,
-    variable: u64,
+    command_version: u64,
+    env_value: u64,
 }
 
 impl Rule {
     fn output(&self) -> String {
-        let name = self.name;
+        let name = self.number;
         [
             format!("f{name}"),
             format!("d{name}"),
             format!("own{name}/f"),
             format!("out/f{name}"),
-        ][self.kind as usize]
+        ][self.output_kind as usize]
             .clone()
     }
 
     fn text(&self) -> String {
         let Rule {
-            name,
-            version,
-            variable,
+            number: name,
+            command_version: version,
+            env_value: variable,
             ..
         } = self;
         let (output, inputs) = (self.output(), self.inputs.join(" "));
-        let (make, file) = match self.kind {
+        let (make, file) = match self.output_kind {
             1 => (
                 format!("mkdir {output} && "),
                 format!("{output}/part{version}"),
@@ -63,7 +63,7 @@ impl Rule {
 
 /// A fault injection script that every rule calls. If the file `failN` exists, rule N fails once.
 /// If `killN` exists, rule N and the whole workflow are killed once.
-const FAULT: &str =
+const FAULT_SCRIPT: &str =
     "rm fail$1 2> /dev/null && exit 1\nrm kill$1 2> /dev/null && kill -9 $2 0\nexit 0\n";
 
 fn add_rule(rng: &mut Rng, rules: &mut Vec<Rule>) {
@@ -71,11 +71,11 @@ fn add_rule(rng: &mut Rng, rules: &mut Vec<Rule>) {
     let mut inputs = Vec::from_iter(earlier);
     inputs.push(format!("source{}", rng.below(2)));
     rules.push(Rule {
-        name: rules.len() as u64,
-        kind: rng.below(4),
+        number: rules.len() as u64,
+        output_kind: rng.below(4),
         inputs,
-        version: 0,
-        variable: 0,
+        command_version: 0,
+        env_value: 0,
     });
 }
 
@@ -100,7 +100,7 @@ fn results(dir: &Path) -> BTreeMap<String, String> {
     files
 }
 
-fn run_in(fixture: &Fixture, dir: &Path, rules: &[Rule], options: &str) -> Ran {
+fn run_in(fixture: &Fixture, dir: &Path, rules: &[Rule], options: &str) -> RunResult {
     // Write the newest rule first, so that adding a rule renumbers all the others.
     fs::write(
         dir.join("Makeflow"),
@@ -109,17 +109,17 @@ fn run_in(fixture: &Fixture, dir: &Path, rules: &[Rule], options: &str) -> Ran {
     .unwrap();
     let mut command = fixture.muster(format!("makeflow {options}"));
     command.current_dir(dir);
-    finished(command, LONG)
+    run_to_end(command, LONG)
 }
 
 /// Makes one random change, or returns a path at which the caller should create a `notes` file.
 fn edit(rng: &mut Rng, dir: &Path, rules: &mut Vec<Rule>) -> Option<String> {
     let index = rng.below(rules.len() as u64) as usize;
-    let (name, output) = (rules[index].name, dir.join(rules[index].output()));
+    let (name, output) = (rules[index].number, dir.join(rules[index].output()));
     match rng.below(9) {
         // Draw from few values, so that some edits undo earlier edits.
-        0 => rules[index].version = rng.below(3),
-        1 => rules[index].variable = rng.below(3),
+        0 => rules[index].command_version = rng.below(3),
+        1 => rules[index].env_value = rng.below(3),
         2 => fs::write(
             dir.join(format!("source{}", rng.below(2))),
             "x".repeat(rng.below(99) as usize),
@@ -128,7 +128,7 @@ fn edit(rng: &mut Rng, dir: &Path, rules: &mut Vec<Rule>) -> Option<String> {
         3 => add_rule(rng, rules),
         // Delete the rule's output, or the file inside it if the output is a directory.
         4 => drop(
-            fs::remove_file(output.join(format!("part{}", rules[index].version)))
+            fs::remove_file(output.join(format!("part{}", rules[index].command_version)))
                 .or_else(|_| fs::remove_file(output)),
         ),
         5 if output.is_file() => fs::write(output, "edited").unwrap(),
@@ -137,7 +137,7 @@ fn edit(rng: &mut Rng, dir: &Path, rules: &mut Vec<Rule>) -> Option<String> {
         _ => {
             // Put `notes` in the rule's directory. If the rule has none, the caller's write fails.
             return Some(format!("own{name}/notes"))
-                .filter(|_| rules[index].kind == 2)
+                .filter(|_| rules[index].output_kind == 2)
                 .or(Some(format!("d{name}/notes")));
         }
     }
@@ -147,8 +147,8 @@ fn edit(rng: &mut Rng, dir: &Path, rules: &mut Vec<Rule>) -> Option<String> {
 #[test]
 fn an_incremental_run_ends_like_a_run_from_scratch() {
     let fixture = Fixture::new();
-    fixture.write("fault", FAULT);
-    let (mut faults, mut kept_notes) = (0, 0);
+    fixture.write("fault", FAULT_SCRIPT);
+    let (mut failed_runs, mut kept_notes) = (0, 0);
     for seed in 0..20 {
         let (rng, mut rules, mut notes) = (&mut Rng::new(seed), Vec::new(), Vec::new());
         let [dir, clean] =
@@ -157,20 +157,20 @@ fn an_incremental_run_ends_like_a_run_from_scratch() {
         fs::create_dir(&clean).unwrap();
         (0..4).for_each(|_| add_rule(rng, &mut rules));
         (0..2).for_each(|number| fs::write(dir.join(format!("source{number}")), "").unwrap());
-        let mut code = None;
+        let mut last_status = None;
         for _ in 0..8 {
             for _ in 0..3 {
                 // Add notes only after a successful run, because new files in the directory of a
                 // killed rule are treated as that rule's output.
-                let note = edit(rng, &dir, &mut rules).filter(|_| code == Some(0));
+                let note = edit(rng, &dir, &mut rules).filter(|_| last_status == Some(0));
                 notes.extend(note.filter(|note| fs::write(dir.join(note), "mine").is_ok()));
             }
-            code = run_in(&fixture, &dir, &rules, &format!("-j 2 -r {}", rng.below(2))).code;
-            faults += u32::from(code != Some(0));
+            last_status = run_in(&fixture, &dir, &rules, &format!("-j 2 -r {}", rng.below(2))).code;
+            failed_runs += u32::from(last_status != Some(0));
         }
         for name in rules
             .iter()
-            .flat_map(|rule| ["fail", "kill"].map(|kind| format!("{kind}{}", rule.name)))
+            .flat_map(|rule| ["fail", "kill"].map(|kind| format!("{kind}{}", rule.number)))
         {
             fs::remove_file(dir.join(name)).ok();
         }
@@ -192,8 +192,8 @@ fn an_incremental_run_ends_like_a_run_from_scratch() {
         kept_notes += notes.len();
     }
     assert!(
-        faults > 20 && kept_notes > 3,
-        "{faults} faults, {kept_notes} notes"
+        failed_runs > 20 && kept_notes > 3,
+        "{failed_runs} faults, {kept_notes} notes"
     );
 }
 

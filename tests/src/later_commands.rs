@@ -5,7 +5,7 @@
 use std::fs;
 
 use crate::daemon::Daemon;
-use crate::fixture::{Fixture, finished};
+use crate::fixture::{Fixture, run_to_end};
 use crate::wait::{SOON, until_true};
 
 #[test]
@@ -29,7 +29,7 @@ fn logs_and_explain_show_a_task_after_its_delivery() {
             .contains("task 2 of run 1")
     );
 
-    let _daemons = start(&fixture, "");
+    let _daemons = start_project(&fixture, "");
     fixture
         .run("submit --output x 'seq 100000; touch x'", SOON)
         .ended_with(0);
@@ -56,7 +56,7 @@ fn logs_and_explain_show_a_task_after_its_delivery() {
 
 #[test]
 fn a_step_reads_the_outputs_of_its_predecessors_and_not_older_files() {
-    for (first, second, expected) in [
+    for (producer, consumer, expected) in [
         (
             "--output {}.mid 'echo {} > {}.mid'",
             "--after-each last 'cat {}.mid' ::: a b",
@@ -92,24 +92,26 @@ fn a_step_reads_the_outputs_of_its_predecessors_and_not_older_files() {
         for name in ["a.mid", "b.mid", "d/a", "d/b"] {
             fixture.write(name, "old\n");
         }
-        let _daemons = start(&fixture, "");
+        let _daemons = start_project(&fixture, "");
         fixture
-            .run(format!("submit {first} ::: a b"), SOON)
+            .run(format!("submit {producer} ::: a b"), SOON)
             .ended_with(0);
-        fixture.run(format!("submit {second}"), SOON).ended_with(0);
+        fixture
+            .run(format!("submit {consumer}"), SOON)
+            .ended_with(0);
 
         let stdout = fixture.run("wait last", SOON).ended_with(0).stdout;
 
         let mut lines = Vec::from_iter(stdout.split_inclusive('\n'));
         lines.sort_unstable();
-        assert_eq!(lines.concat(), expected, "{second}");
+        assert_eq!(lines.concat(), expected, "{consumer}");
     }
 }
 
 #[test]
 fn a_later_task_reads_the_local_copy_of_a_delivered_output() {
     let fixture = Fixture::new();
-    let _daemons = start(&fixture, "");
+    let _daemons = start_project(&fixture, "");
     fixture
         .run("submit --output x 'echo made > x'", SOON)
         .ended_with(0);
@@ -157,7 +159,7 @@ fn rerun_gets_all_checkpoint_files_or_none() {
 fn a_retry_takes_other_options_and_continues_from_the_checkpoint() {
     for (limit_option, selection) in [("--time-limit 1", "failed"), ("", "cancelled")] {
         let fixture = Fixture::new();
-        let _daemons = start(&fixture, "");
+        let _daemons = start_project(&fixture, "");
         write_steps(&fixture, "trap 'exit 85' TERM; sleep 600 & wait");
         fixture
             .run(
@@ -192,7 +194,7 @@ fn a_retry_takes_other_options_and_continues_from_the_checkpoint() {
 #[test]
 fn retry_of_an_older_run_never_overwrites_a_newer_result() {
     let fixture = Fixture::new();
-    let _daemons = start(&fixture, "");
+    let _daemons = start_project(&fixture, "");
     let repaired = fixture.work().join("repaired");
     let line = |rate| {
         format!(
@@ -222,7 +224,7 @@ fn retry_of_an_older_run_never_overwrites_a_newer_result() {
 #[test]
 fn master_keeps_inputs_needed_to_retry_a_dependent_task() {
     let fixture = Fixture::new();
-    let _daemons = start(&fixture, "--output-cache 1K");
+    let _daemons = start_project(&fixture, "--output-cache 1K");
     // Task 3 needs `a` from task 1, which does not succeed, and `b` from task 2. The master must
     // keep `b` for the retry, although its 9,999 lines exceed the 1 KiB output cache.
     fixture.write("first", "exit 1");
@@ -253,7 +255,7 @@ fn master_keeps_inputs_needed_to_retry_a_dependent_task() {
 #[test]
 fn a_retry_names_the_file_that_it_cannot_read_again() {
     let fixture = Fixture::new();
-    let _daemons = start(&fixture, "");
+    let _daemons = start_project(&fixture, "");
     fixture.write("table", "");
     fixture
         .run("submit --wait --input table false", SOON)
@@ -271,7 +273,7 @@ fn status_reports_a_stopped_project_and_its_waiting_tasks() {
     let mut master = Daemon::master(&fixture, "p");
     master.address();
     fixture.run("submit echo ::: a b c", SOON).ended_with(0);
-    master.leave();
+    master.stop();
     let state = fixture.path("other-state");
     fs::create_dir_all(state.join("masters")).expect("a directory");
     fs::rename(master.state_dir(), state.join("masters/p")).expect("a directory");
@@ -279,13 +281,13 @@ fn status_reports_a_stopped_project_and_its_waiting_tasks() {
     for line in ["status", "status --on p"] {
         let mut command = fixture.muster(line);
         command.env("MUSTER_STATE", &state);
-        let stderr = finished(command, SOON).stderr;
+        let stderr = run_to_end(command, SOON).stderr;
         assert!(stderr.contains("p (3 waiting tasks)"), "{stderr}");
         assert!(stderr.contains("muster master --project p"), "{stderr}");
     }
 }
 
-fn start<'a>(fixture: &'a Fixture, options: &str) -> [Daemon<'a>; 2] {
+fn start_project<'a>(fixture: &'a Fixture, options: &str) -> [Daemon<'a>; 2] {
     let mut master = Daemon::listening(fixture, "master", format!("master --project p {options}"));
     [Daemon::worker(fixture, "w", &master.address(), 2), master]
 }

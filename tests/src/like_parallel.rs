@@ -33,15 +33,15 @@ fn u1_generated_commands_match_gnu_parallel_or_report_the_difference() {
         return;
     }
     let variable = |name| std::env::var(name).ok();
-    let first: u64 = variable("MUSTER_SEED").map_or(1, |seed| seed.parse().expect("a number"));
+    let first_seed: u64 = variable("MUSTER_SEED").map_or(1, |seed| seed.parse().expect("a number"));
     let count = match variable("MUSTER_SOAK").as_deref() {
         Some("parallel") => 2_000,
         _ if is_soak() => 200,
         _ => 40,
     };
 
-    let results =
-        (first..first + count).map(|seed| catch_unwind(|| compare(seed)).map_err(|_| seed));
+    let results = (first_seed..first_seed + count)
+        .map(|seed| catch_unwind(|| compare(seed)).map_err(|_| seed));
     let results = Vec::from_iter(results);
 
     let failed = Vec::from_iter(results.iter().filter_map(|result| result.err()));
@@ -61,13 +61,13 @@ fn compare(seed: u64) -> Verdict {
     let mut parallel = Command::new("parallel");
     parallel
         .args(["--will-cite", "-k"])
-        .args(case.arguments(&case.for_parallel));
+        .args(case.arguments(&case.parallel_command));
     parallel
         .env("PARALLEL_SHELL", "bash")
         .env("HOME", fixture.path("tmp"));
     let (expected, stderr) = run(parallel, &case, &fixture.path("parallel"));
     assert!(
-        expected.code == Some(0) || case.difference.is_some(),
+        expected.code == Some(0) || case.difference_message.is_some(),
         "seed {seed}: {case:#?}: {stderr}"
     );
 
@@ -77,9 +77,9 @@ fn compare(seed: u64) -> Verdict {
         for output in case.outputs.iter().filter(|_| mode != "--in-place") {
             muster.args(["--output", output]);
         }
-        muster.args(case.arguments(&case.for_muster));
+        muster.args(case.arguments(&case.muster_command));
         let (actual, stderr) = run(muster, &case, &fixture.path(mode));
-        let reports_difference = case.difference.is_some_and(|text| stderr.contains(text));
+        let reports_difference = case.difference_message.is_some_and(|text| stderr.contains(text));
         match actual.code {
             _ if actual == expected && (stderr.is_empty() || reports_difference) => Verdict::SameBytes,
             Some(2) if reports_difference && actual.stdout.is_empty() => Verdict::Refused,

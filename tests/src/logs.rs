@@ -4,7 +4,7 @@ use std::fs;
 
 use crate::daemon::Daemon;
 use crate::exec::script;
-use crate::fixture::{Fixture, finished, sh};
+use crate::fixture::{Fixture, run_to_end, sh};
 use crate::wait::{LONG, SOON, until_true};
 
 #[test]
@@ -53,7 +53,7 @@ fn a_shell_opens_in_the_directory_of_a_running_and_of_a_failed_task() {
         $MUSTER run -q --keep-failed 1h --env CODE=7 'echo partial > result; exit 3' 2> /dev/null
         $MUSTER shell 1 cat result; $MUSTER shell 1 -- sh -c 'exit $CODE'; echo $?
         $MUSTER shell 2; echo $?";
-    let result = finished(script(&fixture, text), SOON);
+    let result = run_to_end(script(&fixture, text), SOON);
     assert!(result.stdout.starts_with("here\n"), "{result:?}");
     // The failed task's file, its variable `CODE`, and the exit status for an unknown task.
     assert!(result.stdout.ends_with("partial\n7\n1\n"), "{result:?}");

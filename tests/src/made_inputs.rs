@@ -7,13 +7,13 @@ use muster_proto::TaskId;
 use muster_proto::outcome::MixedInput;
 
 use crate::daemon::Daemon;
-use crate::fixture::{Fixture, Ran, sh};
+use crate::fixture::{Fixture, RunResult, sh};
 use crate::wait::{SOON, until_true};
 
 #[test]
 fn delivered_outputs_can_be_used_whole_in_part_or_renamed() {
     let fixture = Fixture::new();
-    let (mut master, _worker) = start(&fixture, "");
+    let (mut master, _worker) = start_project(&fixture, "");
     let script = "mkdir d; for i in $(seq 600); do echo $i > d/$i; done; echo one > r";
     submit(
         &fixture,
@@ -48,7 +48,7 @@ fn delivered_outputs_can_be_used_whole_in_part_or_renamed() {
 #[test]
 fn modified_directory_is_passed_whole_but_only_changes_are_downloaded() {
     let fixture = Fixture::new();
-    let _federation = start(&fixture, "");
+    let _federation = start_project(&fixture, "");
     submit(
         &fixture,
         "--output d",
@@ -77,7 +77,7 @@ fn modified_directory_is_passed_whole_but_only_changes_are_downloaded() {
 #[test]
 fn input_from_overrides_local_files_and_conflicts_are_refused() {
     let fixture = Fixture::new();
-    let _federation = start(&fixture, "");
+    let _federation = start_project(&fixture, "");
     std::fs::create_dir(fixture.work().join("d")).unwrap();
     (0..300).for_each(|n| fixture.write(&format!("d/{n}"), "old\n"));
     submit(&fixture, "--output x", "echo new > x").ended_with(0);
@@ -107,7 +107,7 @@ fn input_from_overrides_local_files_and_conflicts_are_refused() {
 #[test]
 fn evicted_output_is_named_in_the_error() {
     let fixture = Fixture::new();
-    let _federation = start(&fixture, "--output-cache 6K");
+    let _federation = start_project(&fixture, "--output-cache 6K");
     submit(&fixture, "--output a", "echo a > a").ended_with(0);
     submit(&fixture, "--output b", "echo b > b").ended_with(0);
 
@@ -244,7 +244,7 @@ fn foreman_rereads_site_data_after_losing_its_cache() {
     );
 }
 
-fn start<'a>(fixture: &'a Fixture, options: &str) -> (Daemon<'a>, Daemon<'a>) {
+fn start_project<'a>(fixture: &'a Fixture, options: &str) -> (Daemon<'a>, Daemon<'a>) {
     let mut master =
         Daemon::listening(fixture, "master-p", format!("master --project p {options}"));
     let worker = Daemon::worker(fixture, "w", &master.address(), 2);
@@ -252,6 +252,6 @@ fn start<'a>(fixture: &'a Fixture, options: &str) -> (Daemon<'a>, Daemon<'a>) {
 }
 
 /// Submits a script and waits for it. The first line of standard output is the task's number.
-fn submit(fixture: &Fixture, options: &str, script: &str) -> Ran {
+fn submit(fixture: &Fixture, options: &str, script: &str) -> RunResult {
     fixture.run(format!("submit --wait {options} -- {}", sh(script)), SOON)
 }

@@ -6,7 +6,7 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
 
-use crate::fixture::{Fixture, finished};
+use crate::fixture::{Fixture, run_to_end};
 use crate::net;
 use crate::wait::LONG;
 
@@ -78,7 +78,7 @@ fn run_page_or_skip(page: &str, directory: &str) -> Option<String> {
         .envs(variables.filter_map(|(name, value)| Some((name, value?))))
         .env("HOME", fixture.path("home"))
         .env("PATH", format!("{}:{path}", bin.display()));
-    let result = finished(command, LONG).ended_with(0);
+    let result = run_to_end(command, LONG).ended_with(0);
     let is_warning = |line: &&str| line.starts_with(" warning: ") || line.contains("; add --");
     let warnings = result.stderr.lines().filter(is_warning);
     // Allow the warning about unoptimised builds, because the pages assume an installed release

@@ -4,7 +4,7 @@
 use std::fs;
 
 use crate::daemon::Daemon;
-use crate::fixture::{Fixture, Ran, sh};
+use crate::fixture::{Fixture, RunResult, sh};
 use crate::wait::SOON;
 
 /// A worker mounts an overlay instead of copying inputs if the copies would exceed its cache.
@@ -18,7 +18,7 @@ fn only_tasks_whose_copies_would_exceed_the_cache_get_a_user_namespace() {
         ("--cache 2M --overlay never", false),
         ("--cache 1G --overlay always", true),
     ];
-    for (options, is_shared) in choices {
+    for (options, expects_overlay) in choices {
         let fixture = Fixture::new();
         let mut master = Daemon::master(&fixture, "p");
         let line = format!("worker {} --cores 4 {options}", master.address());
@@ -33,12 +33,16 @@ fn only_tasks_whose_copies_would_exceed_the_cache_get_a_user_namespace() {
 
         let (large, small) = (run("--input data"), run("--input data/1"));
 
-        let mounts = if is_shared || is_root { "1\n" } else { "0\n" };
+        let mounts = if expects_overlay || is_root {
+            "1\n"
+        } else {
+            "0\n"
+        };
         assert_eq!([&large.stdout, &small.stdout], [mounts, "0\n"], "{options}");
-        let has_overlay_hint = |result: &Ran| result.stderr.contains("--overlay never");
+        let has_overlay_hint = |result: &RunResult| result.stderr.contains("--overlay never");
         assert_eq!(
             has_overlay_hint(&large),
-            is_shared && !is_root,
+            expects_overlay && !is_root,
             "{options}: {large:?}"
         );
         assert!(!has_overlay_hint(&small), "{options}: {small:?}");

@@ -154,7 +154,7 @@ fn p7_expiring_certificates_warn_and_renew_from_a_restored_key() {
     };
     let mut owner = hosts.host("owner");
     let (bob, mut spare) = (hosts.host("bob"), hosts.host("spare"));
-    let mut key_master = owner.start("keys", "master --project keys");
+    let mut signing_master = owner.start("keys", "master --project keys");
     let replica = hosts.host("replica");
     owner.invite(&replica, "--role catalog");
     let catalog = replica.start("c", "catalog start");
@@ -163,7 +163,7 @@ fn p7_expiring_certificates_warn_and_renew_from_a_restored_key() {
     let _master = bob.start_registered("fold");
     owner.output(format!("key backup {}/backup", spare.home.display()));
     // This master is the only process with the authority key, so nothing renews certificates now.
-    key_master.kill();
+    signing_master.kill();
     assert!(!bob.output("status").contains("warning"));
 
     hosts.set_day(24);
@@ -186,17 +186,17 @@ fn p7_expiring_certificates_warn_and_renew_from_a_restored_key() {
 #[test]
 fn a_member_finds_replicas_that_were_added_after_it_joined() {
     let hosts = Hosts::new();
-    let (home, mut founder) = hosts.owner_with_catalog();
+    let (owner, mut founder) = hosts.owner_with_catalog();
     let carol = hosts.host("carol");
-    home.invite(&carol, "--role submitter --name carol");
+    owner.invite(&carol, "--role submitter --name carol");
     let _later = ["second", "third"].map(|name| {
         let host = hosts.host(name);
-        home.invite(&host, "--role catalog");
+        owner.invite(&host, "--role catalog");
         host.start(name, format!("catalog start --name {name}"))
     });
     until_true("three replicas vote", SOON, || {
         // The third voter is listed as the leader.
-        home.output("catalog status").matches("voter").count() == 2
+        owner.output("catalog status").matches("voter").count() == 2
     });
     carol.output("projects");
     founder.kill();
@@ -208,25 +208,26 @@ fn a_member_finds_replicas_that_were_added_after_it_joined() {
 #[test]
 fn a_revoked_host_cannot_join_again_with_its_token() {
     let hosts = Hosts::new();
-    let (home, _catalog) = hosts.owner_with_catalog();
+    let (owner, _catalog) = hosts.owner_with_catalog();
     let (first, second) = (hosts.host("first"), hosts.host("again"));
-    let token = home.output("key invite --role foreman --site nd --uses 3");
+    let token = owner.output("key invite --role foreman --site nd --uses 3");
     first.write("token", &token);
     second.write("token", &token);
     first.output("join --token-file token");
-    home.output("key revoke nd");
+    owner.output("key revoke nd");
     assert_ne!(second.run("join --token-file token").code, Some(0));
 }
 
 #[test]
 fn key_list_shows_members_revoked_by_rotation() {
     let hosts = Hosts::new();
-    let (home, _catalog) = hosts.owner_with_catalog();
-    home.invite(&hosts.host("carol"), "--role submitter --name carol");
-    home.output("key rotate");
-    home.output("key rotate --finish --yes");
+    let (owner, _catalog) = hosts.owner_with_catalog();
+    owner.invite(&hosts.host("carol"), "--role submitter --name carol");
+    owner.output("key rotate");
+    owner.output("key rotate --finish --yes");
     assert!(
-        home.output("key list")
+        owner
+            .output("key list")
             .contains("revoked by a key rotation")
     );
 }

@@ -8,8 +8,8 @@ use muster_testkit::{require_root, skip};
 
 /// A bridge with one network namespace per host.
 pub struct Net {
-    number: u32,
-    hosts: u8,
+    network_id: u32,
+    host_count: u8,
 }
 
 impl Net {
@@ -19,7 +19,10 @@ impl Net {
         }
         // Derive names and addresses from the PID, so that concurrent tests get separate networks.
         let number = std::process::id() % 60_000;
-        let net = Net { number, hosts };
+        let net = Net {
+            network_id: number,
+            host_count: hosts,
+        };
         let is_created = net.create_interfaces();
         if !is_created {
             skip(
@@ -38,7 +41,7 @@ impl Net {
             format!("addr add {bridge_address} dev {bridge}"),
             format!("link set {bridge} up"),
         ];
-        for host in 0..self.hosts {
+        for host in 0..self.host_count {
             let (namespace, port) = (self.namespace(host), self.bridge_port(host));
             let address = format!("{}/24", self.address(host + 1));
             lines.extend([
@@ -62,7 +65,7 @@ impl Net {
     }
 
     /// Returns the address of a host.
-    pub fn host(&self, host: u8) -> String {
+    pub fn host_address(&self, host: u8) -> String {
         self.address(host + 1)
     }
 
@@ -77,29 +80,29 @@ impl Net {
     }
 
     fn bridge(&self) -> String {
-        format!("mstb{}", self.number)
+        format!("mstb{}", self.network_id)
     }
 
     fn namespace(&self, host: u8) -> String {
-        format!("mst{}-{host}", self.number)
+        format!("mst{}-{host}", self.network_id)
     }
 
     fn bridge_port(&self, host: u8) -> String {
-        format!("mstv{}-{host}", self.number)
+        format!("mstv{}-{host}", self.network_id)
     }
 
     fn address(&self, last_octet: u8) -> String {
         format!(
             "10.{}.{}.{last_octet}",
-            77 + self.number / 250 % 100,
-            self.number % 250
+            77 + self.network_id / 250 % 100,
+            self.network_id % 250
         )
     }
 }
 
 impl Drop for Net {
     fn drop(&mut self) {
-        for host in 0..self.hosts {
+        for host in 0..self.host_count {
             // Deleting a namespace also deletes its interfaces and their veth peers.
             ip(&format!("netns del {}", self.namespace(host)));
             ip(&format!("link del {}", self.bridge_port(host)));
@@ -129,8 +132,8 @@ pub fn loopback_only_or_skip() -> Option<Vec<String>> {
     // an ordinary user, `require_root` makes `cargo xtask test` repeat the test as root. If it
     // fails even for root, the test is skipped.
     let case = "a host of its own";
-    let is_last_try = (is_root || !is_possible) && require_root(case);
-    if is_last_try && !is_possible {
+    let is_root_run = (is_root || !is_possible) && require_root(case);
+    if is_root_run && !is_possible {
         skip(case, "it needs network namespaces and iproute2");
     }
     is_possible.then_some(prefix)

@@ -44,7 +44,7 @@ os.execvp(words[0], words)
 /// The system call number of `flock`, as a range.
 const FLOCK: &str = "73-73";
 
-fn filter(rules: &str) -> Vec<String> {
+fn seccomp_prefix(rules: &str) -> Vec<String> {
     ["python3", "-c", FILTER, rules].map(str::to_owned).into()
 }
 
@@ -93,7 +93,7 @@ fn exercise_core_features(fixture: &Fixture) {
 #[test]
 fn old_kernels_run_tasks() {
     // Fail the calls added since Linux 5.1, such as `pidfd_open` and `openat2`, with `ENOSYS` (38).
-    exercise_core_features(&Fixture::with_prefix(filter("424-460=38")));
+    exercise_core_features(&Fixture::with_prefix(seccomp_prefix("424-460=38")));
 }
 
 #[test]
@@ -101,21 +101,23 @@ fn containers_that_refuse_system_calls_and_namespaces_run_tasks() {
     // Fail the calls added since Linux 5.1 with `EPERM` (1). The exception is `clone3` (435), which
     // must fail with `ENOSYS` (38), because programs could otherwise not create threads.
     let rules = "424-434=1,435-435=38,436-460=1,namespaces";
-    exercise_core_features(&Fixture::with_prefix(filter(rules)));
+    exercise_core_features(&Fixture::with_prefix(seccomp_prefix(rules)));
 }
 
 #[test]
 fn file_systems_without_working_locks_run_tasks() {
     // `flock` either fails with `ENOLCK` (37), or succeeds without locking (0).
     for error in [37, 0] {
-        exercise_core_features(&Fixture::with_prefix(filter(&format!("{FLOCK}={error}"))));
+        exercise_core_features(&Fixture::with_prefix(seccomp_prefix(&format!(
+            "{FLOCK}={error}"
+        ))));
     }
 }
 
 #[test]
 fn ordinary_users_in_a_container_run_tasks() {
     if require_unprivileged("the daemons") {
-        exercise_core_features(&Fixture::with_prefix(filter("namespaces")));
+        exercise_core_features(&Fixture::with_prefix(seccomp_prefix("namespaces")));
     }
 }
 
@@ -123,6 +125,6 @@ fn ordinary_users_in_a_container_run_tasks() {
 fn root_runs_tasks_on_a_host_and_in_a_container() {
     if require_root("the daemons") {
         exercise_core_features(&Fixture::new());
-        exercise_core_features(&Fixture::with_prefix(filter("namespaces")));
+        exercise_core_features(&Fixture::with_prefix(seccomp_prefix("namespaces")));
     }
 }

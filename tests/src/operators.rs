@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 
 use crate::daemon::Daemon;
-use crate::fixture::{Fixture, Ran, finished};
+use crate::fixture::{Fixture, RunResult, run_to_end};
 use crate::wait::{LONG, SOON, until, until_true};
 
 /// Joins the federation, storing the keys in `dir`. Returns the `--keys` option for that directory.
@@ -120,7 +120,7 @@ fn site_drain_covers_all_projects_and_lost_sites_can_be_forgotten() {
         "worker",
         format!("worker 127.0.0.1:{} --site nd --name node7", port.trim()),
     );
-    let run = |line: &str| -> Ran { fixture.run(line, LONG) };
+    let run = |line: &str| -> RunResult { fixture.run(line, LONG) };
     run("submit --project p --wait true").ended_with(0);
 
     let misspelt = run("drain --project p node77").ended_with(0).stderr;
@@ -156,7 +156,7 @@ fn site_drain_covers_all_projects_and_lost_sites_can_be_forgotten() {
 
     // A site cannot be forgotten while it is connected.
     run("site forget --project p nd").ended_with(1);
-    foreman.leave();
+    foreman.stop();
     let is_lost = || run("status --project p").stdout.contains("site nd is lost");
     until_true("the site is lost", LONG, is_lost);
     masters[0].kill_and_start();
@@ -182,5 +182,5 @@ fn prometheus_accepts_the_alert_rules() {
         return muster_testkit::skip("alert rules", "promtool is not installed");
     }
 
-    finished(check, SOON).ended_with(0);
+    run_to_end(check, SOON).ended_with(0);
 }

@@ -10,7 +10,7 @@ use crate::daemon::Daemon;
 use crate::fixture::{Fixture, Running, is_soak, sh};
 use crate::ledger::Ledger;
 use crate::proc;
-use crate::wait::{SOON, pass, until_true};
+use crate::wait::{SOON, sleep_for, until_true};
 
 #[test]
 fn no_process_survives_a_killed_run() {
@@ -38,10 +38,12 @@ fn no_process_survives_a_killed_demo() {
         // Wait for all four workers and at least one task. The demo's tasks run `gomodel`.
         alive
             .iter()
-            .filter(|alive| alive.line.contains(" worker "))
+            .filter(|alive| alive.command_line.contains(" worker "))
             .count()
             == 4
-            && alive.iter().any(|alive| alive.line.contains("gomodel"))
+            && alive
+                .iter()
+                .any(|alive| alive.command_line.contains("gomodel"))
     });
     demo.child().kill().expect("the command is running");
     assert_no_process_is_left(&fixture);
@@ -54,7 +56,7 @@ fn an_interrupted_demo_ends_with_130_and_leaves_no_process() {
     until_true("the demo's tasks run", SOON, || {
         proc::with_mark(&fixture.mark())
             .iter()
-            .any(|alive| alive.line.contains("gomodel"))
+            .any(|alive| alive.command_line.contains("gomodel"))
     });
     signal(&mut demo, Signal::INT);
     demo.finish(SOON).ended_with(130);
@@ -80,7 +82,7 @@ fn detached_process_is_killed_when_its_task_ends() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let _worker = Daemon::worker(&fixture, "w1", &master.address(), 1);
-    let script = format!("{DAEMON}; sleep 0.3");
+    let script = format!("{START_DAEMON}; sleep 0.3");
     fixture
         .run(
             format!(
@@ -102,7 +104,7 @@ fn kill_workers(rounds: u32) {
         let fixture = Fixture::new();
         let mut master = Daemon::master(&fixture, "p");
         let mut worker = Daemon::worker(&fixture, "w1", &master.address(), 2);
-        let (script, mark) = (sh(&format!("{DAEMON}; sleep 1000")), fixture.mark());
+        let (script, mark) = (sh(&format!("{START_DAEMON}; sleep 1000")), fixture.mark());
         let line = format!("submit --project p --cores 1 --array 1-2 -- {script} mark {mark} {{}}");
         fixture.run(line, SOON).ended_with(0);
         until_true("the daemons run", SOON, || count_daemons(&fixture) >= 2);
@@ -112,7 +114,9 @@ fn kill_workers(rounds: u32) {
             CLEANUP_TIMEOUT,
             || {
                 let alive = proc::with_mark(&mark);
-                alive.iter().all(|alive| alive.line.contains(" master "))
+                alive
+                    .iter()
+                    .all(|alive| alive.command_line.contains(" master "))
             },
         );
     }
@@ -121,7 +125,7 @@ fn kill_workers(rounds: u32) {
 /// Starts a run with two tasks, each of which starts a daemon, and waits for both.
 fn run_with_daemons(fixture: &Fixture) -> Running {
     let ledger = Ledger::new(fixture);
-    let script = format!("{DAEMON}; {}", ledger.script("sleep 1000"));
+    let script = format!("{START_DAEMON}; {}", ledger.script("sleep 1000"));
     let mark = fixture.mark();
     let run = Running::start(fixture.muster(format!(
         "run --workers 2 --array 1-2 -- {} mark {mark} {{}}",
@@ -138,7 +142,7 @@ fn count_daemons(fixture: &Fixture) -> usize {
     let alive = proc::with_mark(&fixture.mark());
     alive
         .iter()
-        .filter(|alive| alive.line.starts_with("sh -c sleep 2000;"))
+        .filter(|alive| alive.command_line.starts_with("sh -c sleep 2000;"))
         .count()
 }
 
@@ -151,13 +155,14 @@ fn assert_no_process_is_left(fixture: &Fixture) {
         proc::with_mark(&fixture.mark()).is_empty()
     });
     // Check again after a pause, in case a dying process has started another.
-    pass(Duration::from_millis(200));
+    sleep_for(Duration::from_millis(200));
     let survivors = proc::with_mark(&fixture.mark());
     assert!(survivors.is_empty(), "{survivors:#?}");
 }
 
 /// A script that starts a daemon, detached from its task's session, directory and standard streams.
 /// The daemon's command line contains the script's first argument.
-const DAEMON: &str = "(cd / && setsid sh -c 'sleep 2000; :' \"$1\" </dev/null >/dev/null 2>&1 &)";
+const START_DAEMON: &str =
+    "(cd / && setsid sh -c 'sleep 2000; :' \"$1\" </dev/null >/dev/null 2>&1 &)";
 /// How long a task's processes may outlive the task, according to guarantee W2.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);

@@ -15,7 +15,7 @@ use crate::daemon::Daemon;
 use crate::fixture::{Fixture, Running, is_soak, sh};
 use crate::ledger::{Ledger, Line};
 use crate::rng::Rng;
-use crate::wait::{LONG, SOON, pass, until, until_true};
+use crate::wait::{LONG, SOON, sleep_for, until, until_true};
 
 /// A site keeps working while its link to the master is cut for longer than the idle timeout
 /// (guarantee F2).
@@ -24,16 +24,16 @@ fn a_cut_between_master_and_foreman_kills_no_task_and_runs_none_twice() {
     let idle = Duration::from_secs(if is_soak() { 20 } else { 4 });
     let fixture = Fixture::with_idle_timeout(idle);
     let mut master = Daemon::master(&fixture, "p");
-    let relay = relay(&mut master, 3);
+    let relay = proxy_with_seed(&mut master, 3);
     let mut foreman = Daemon::foreman(&fixture, "campus", &[relay.address().to_string()]);
     let _worker = Daemon::worker(&fixture, "w1", &foreman.address(), 4);
     let ledger = Ledger::new(&fixture);
     let outage = idle * 5 / 2;
 
     // Two tasks run from before the cut until after it; many start and end during the cut.
-    let long = outage.as_secs() + 2;
+    let long_task_secs = outage.as_secs() + 2;
     let script = ledger.script(&format!(
-        "if [ {{}} -le 2 ]; then sleep {long}; else sleep 1; fi"
+        "if [ {{}} -le 2 ]; then sleep {long_task_secs}; else sleep 1; fi"
     ));
     let tasks = 30;
     fixture
@@ -46,7 +46,7 @@ fn a_cut_between_master_and_foreman_kills_no_task_and_runs_none_twice() {
 
     relay.cut();
     ledger.note("cut");
-    pass(outage);
+    sleep_for(outage);
     ledger.note("heal");
     relay.restore();
 
@@ -57,11 +57,11 @@ fn a_cut_between_master_and_foreman_kills_no_task_and_runs_none_twice() {
     assert_eq!(outcomes.len(), tasks);
     ledger.assert_each_once(tasks as u64);
     let lines = ledger.lines();
-    let during = lines
+    let during_cut = lines
         .split(|line| matches!(line, Line::Note(_)))
         .nth(1)
         .expect("the ledger notes the cut");
-    let ended = during
+    let ended = during_cut
         .iter()
         .filter(|line| matches!(line, Line::End { .. }))
         .count();
@@ -80,7 +80,7 @@ fn a_cut_between_master_and_foreman_kills_no_task_and_runs_none_twice() {
 fn an_input_that_changes_during_its_transfer_is_never_a_mixture() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
-    let relay = relay(&mut master, 11);
+    let relay = proxy_with_seed(&mut master, 11);
     let _worker = Daemon::worker(&fixture, "w1", &master.address(), 1);
     let changes: [Change; 6] = [
         ("other bytes where it was read", |path| flip_byte(path, 5)),
@@ -125,7 +125,11 @@ fn an_input_that_changes_during_its_transfer_is_never_a_mixture() {
         relay.set(NetworkConditions::GOOD);
         let result = running.finish(SOON);
         if path.exists() {
-            assert_eq!(result.ended_with(0).stdout, fixture.sum_of(&name), "{case}");
+            assert_eq!(
+                result.ended_with(0).stdout,
+                fixture.cksum_of(&name),
+                "{case}"
+            );
         } else {
             let result = result.ended_with(2);
             assert!(result.stderr.contains("MU0504"), "{case}: {result:#?}");
@@ -139,7 +143,7 @@ fn an_input_that_changes_during_its_transfer_is_never_a_mixture() {
 fn an_interrupted_command_does_not_wait_for_its_transfers() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
-    let relay = relay(&mut master, 14);
+    let relay = proxy_with_seed(&mut master, 14);
     fixture.write("input", Rng::new(70).bytes(LARGE_BYTES));
     relay.set(NetworkConditions {
         // The whole transfer would take four minutes.
@@ -162,7 +166,7 @@ fn an_interrupted_command_does_not_wait_for_its_transfers() {
 fn a_partial_input_that_is_damaged_on_disk_reaches_no_task() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
-    let relay = relay(&mut master, 12);
+    let relay = proxy_with_seed(&mut master, 12);
     let worker = Daemon::worker(&fixture, "w1", &relay.address().to_string(), 1);
     let damages: [Change; 3] = [
         ("wrong byte", |path| flip_byte(path, 5)),
@@ -184,7 +188,7 @@ fn a_partial_input_that_is_damaged_on_disk_reaches_no_task() {
         damage(&wait_for_partial(&worker, 2 << 20));
         relay.set(NetworkConditions::GOOD);
         let result = running.finish(SOON).ended_with(0);
-        assert_eq!(result.stdout, fixture.sum_of(&name), "{case}");
+        assert_eq!(result.stdout, fixture.cksum_of(&name), "{case}");
     }
 }
 
@@ -211,10 +215,10 @@ fn a_damaged_input_in_the_cache_of_a_site_reaches_no_task() {
         ("removed", |path| fs::remove_file(path).expect("removed")),
     ];
     fixture.write("input", Rng::new(60).bytes(LARGE_BYTES));
-    let expected = fixture.sum_of("input");
+    let expected = fixture.cksum_of("input");
     for (n, (case, damage)) in damages.into_iter().enumerate() {
         if n > 0 {
-            let cached = cached(&foreman);
+            let cached = cached_input(&foreman);
             let writable = fs::Permissions::from_mode(0o644);
             fs::set_permissions(&cached, writable).expect("the file is this user's");
             damage(&cached);
@@ -225,12 +229,12 @@ fn a_damaged_input_in_the_cache_of_a_site_reaches_no_task() {
             .run(checksum_command(&address, "input"), LONG)
             .ended_with(0);
         assert_eq!(result.stdout, expected, "{case}");
-        assert!(worker.leave().success(), "{case}");
+        assert!(worker.stop().success(), "{case}");
     }
 }
 
 /// Returns the path of the only large file in a foreman's cache.
-fn cached(foreman: &Daemon) -> PathBuf {
+fn cached_input(foreman: &Daemon) -> PathBuf {
     let objects = foreman.state_dir().join("files/objects");
     let directories = fs::read_dir(objects).expect("a cache").flatten();
     let files = directories.filter_map(|directory| fs::read_dir(directory.path()).ok());
@@ -244,7 +248,7 @@ fn cached(foreman: &Daemon) -> PathBuf {
 fn a_killed_receiver_resumes_its_transfer() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
-    let relay = relay(&mut master, 13);
+    let relay = proxy_with_seed(&mut master, 13);
     let mut worker = Daemon::worker(&fixture, "w1", &relay.address().to_string(), 1);
     fixture.write("input", Rng::new(50).bytes(LARGE_BYTES));
     relay.set(NetworkConditions {
@@ -264,7 +268,7 @@ fn a_killed_receiver_resumes_its_transfer() {
     let before = relay.passed().down;
     worker.start();
     let result = running.finish(LONG).ended_with(0);
-    assert_eq!(result.stdout, fixture.sum_of("input"));
+    assert_eq!(result.stdout, fixture.cksum_of("input"));
     let resent = relay.passed().down - before;
     assert!(
         // Allow 1 MiB plus 1% of the file on top of the missing part.
@@ -318,7 +322,7 @@ const SLOW_BYTES_PER_S: u64 = 4 << 20;
 fn a_network_that_loses_and_reorders_changes_no_result() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
-    let relay = relay(&mut master, 4);
+    let relay = proxy_with_seed(&mut master, 4);
     relay.set(NetworkConditions {
         lost_permille: 50,
         jitter: Span::millis(20),
@@ -347,7 +351,7 @@ fn a_network_that_loses_and_reorders_changes_no_result() {
 }
 
 /// Starts a proxy with adjustable faults in front of `master`.
-fn relay(master: &mut Daemon, seed: u64) -> UdpProxy {
+fn proxy_with_seed(master: &mut Daemon, seed: u64) -> UdpProxy {
     let target = master.address().parse().expect("an address");
     UdpProxy::start(target, Rng::from_env_or(seed).below(u64::MAX)).expect("a proxy")
 }

@@ -6,7 +6,7 @@
 //! its task's number as a suffix, as in `a.mid.t1`.
 
 use crate::daemon::Daemon;
-use crate::fixture::{Fixture, Ran, finished};
+use crate::fixture::{Fixture, RunResult, run_to_end};
 use crate::wait::{SOON, until_true};
 
 const FIRST_STEP: &str = "--output {}.mid 'sh first > {}.mid' ::: a";
@@ -16,7 +16,7 @@ const SECOND_STEP: &str = "--output {}.out 'sh second < {}.mid > {}.out' ::: a";
 fn the_later_submit_gets_the_output_name_and_the_earlier_result_is_renamed() {
     for waits in [&["wait"][..], &["wait 1", "wait 2"], &["wait 2", "wait 1"]] {
         let fixture = Fixture::new();
-        let _daemons = start(&fixture);
+        let _daemons = start_project(&fixture);
         for version in ["old", "new"] {
             fixture.write("first", format!("echo {version}"));
             succeed(&fixture, &format!("submit {FIRST_STEP}"));
@@ -47,7 +47,7 @@ fn a_retried_step_reads_the_latest_result_of_its_predecessor() {
         ("echo old", "cat", &["retry 1-2"]),
     ] {
         let fixture = Fixture::new();
-        let _daemons = start(&fixture);
+        let _daemons = start_project(&fixture);
         submit_steps(&fixture, first, second);
         fixture.run("wait", SOON);
         fixture.write("first", "echo new");
@@ -72,7 +72,7 @@ fn a_resume_keeps_a_retried_step_unless_its_predecessor_has_run_since() {
     // step.
     for (later, is_kept) in [(&[][..], true), (&["retry 3", "wait"], false)] {
         let fixture = Fixture::new();
-        let _daemons = start(&fixture);
+        let _daemons = start_project(&fixture);
         submit_steps(&fixture, "exit 1", "cat");
         fixture.run("wait", SOON);
         fixture.write("first", "echo new");
@@ -96,7 +96,7 @@ fn a_resume_keeps_a_retried_step_unless_its_predecessor_has_run_since() {
 fn step_receives_outputs_from_all_earlier_steps() {
     for third in ["cat a.mid a.out", "--input a.mid --input 'a.o*' sh third"] {
         let fixture = Fixture::new();
-        let _daemons = start(&fixture);
+        let _daemons = start_project(&fixture);
         fixture.write("third", "cat a.*");
         for version in ["old", "new"] {
             submit_steps(&fixture, &format!("echo {version}"), "cat");
@@ -118,7 +118,7 @@ fn step_that_would_read_a_stale_file_warns() {
         ("", "--input a.mid=in cat in", "t1 will write a new one"),
     ] {
         let fixture = Fixture::new();
-        let _daemons = start(&fixture);
+        let _daemons = start_project(&fixture);
         fixture.write("a.mid", "old");
         succeed(&fixture, &format!("submit {options} --output a.mid true"));
 
@@ -131,7 +131,7 @@ fn step_that_would_read_a_stale_file_warns() {
 #[test]
 fn predecessor_output_counts_as_changed_only_after_an_edit() {
     let fixture = Fixture::new();
-    let _daemons = start(&fixture);
+    let _daemons = start_project(&fixture);
     submit_steps(&fixture, "echo old", "cat");
     succeed(&fixture, "wait");
     let resume = format!("run --on p --resume-changed {SECOND_STEP}");
@@ -150,7 +150,7 @@ fn predecessor_output_counts_as_changed_only_after_an_edit() {
 fn wait_exit_status_follows_the_retry() {
     for (repaired, code) in [("echo new", 0), ("exit 2", 1)] {
         let fixture = Fixture::new();
-        let _daemons = start(&fixture);
+        let _daemons = start_project(&fixture);
         submit_steps(&fixture, "exit 1", "cat");
         wait_until_all_finished(&fixture);
         fixture.write("first", repaired);
@@ -163,13 +163,13 @@ fn wait_exit_status_follows_the_retry() {
 #[test]
 fn a_wait_does_not_overwrite_results_with_another_directorys_outputs() {
     let fixture = Fixture::new();
-    let _daemons = start(&fixture);
+    let _daemons = start_project(&fixture);
     fixture.write("first", "echo own");
     succeed(&fixture, &format!("submit --wait {FIRST_STEP}"));
     fixture.write("other/first", "echo other");
     let mut submit = fixture.muster(format!("submit {FIRST_STEP}"));
     submit.current_dir(fixture.work().join("other"));
-    finished(submit, SOON).ended_with(0);
+    run_to_end(submit, SOON).ended_with(0);
 
     succeed(&fixture, "wait");
 
@@ -194,7 +194,7 @@ fn a_task_in_place_runs_again_if_another_has_overwritten_its_file() {
 #[test]
 fn a_retry_reads_an_intermediate_file_that_was_corrected_by_hand() {
     let fixture = Fixture::new();
-    let _daemons = start(&fixture);
+    let _daemons = start_project(&fixture);
     submit_steps(&fixture, "echo bad", "grep good");
     fixture.run("wait", SOON).ended_with(1);
     wait_until_all_finished(&fixture);
@@ -211,7 +211,7 @@ fn resume_detects_edited_inputs_of_in_place_tasks() {
     for first in ["submit --wait", "run"] {
         for command in ["sh d/file", "cat d/file", "grep -rh . d"] {
             let fixture = Fixture::new();
-            let _daemons = start(&fixture);
+            let _daemons = start_project(&fixture);
             fixture.write("d/file", "echo old");
             succeed(&fixture, &format!("{first} --in-place {command}"));
             let resume = format!("run --in-place --resume-changed {command}");
@@ -252,11 +252,11 @@ fn a_resume_notices_exported_variables_and_functions() {
         command
             .env("T", value)
             .env("BASH_FUNC_step%%", format!("() {{ echo {body} $1; }}"));
-        assert_eq!(finished(command, SOON).ended_with(0).stdout, expected);
+        assert_eq!(run_to_end(command, SOON).ended_with(0).stdout, expected);
     }
 }
 
-fn start(fixture: &Fixture) -> [Daemon<'_>; 2] {
+fn start_project(fixture: &Fixture) -> [Daemon<'_>; 2] {
     let mut master = Daemon::master(fixture, "p");
     [Daemon::worker(fixture, "w", &master.address(), 2), master]
 }
@@ -268,7 +268,7 @@ fn submit_steps(fixture: &Fixture, first: &str, second: &str) {
     succeed(fixture, &format!("submit --after-each last {SECOND_STEP}"));
 }
 
-fn succeed(fixture: &Fixture, line: &str) -> Ran {
+fn succeed(fixture: &Fixture, line: &str) -> RunResult {
     fixture.run(line, SOON).ended_with(0)
 }
 

@@ -8,15 +8,15 @@ use rustix::process::{Pid, Signal, kill_process};
 
 /// A running process that `with_mark` has found.
 #[derive(Debug)]
-pub struct Alive {
+pub struct LiveProcess {
     pid: i32,
     /// The command line, with spaces between the arguments.
-    pub line: String,
+    pub command_line: String,
 }
 
 /// Returns all processes with `mark` in their command line, environment or working directory. The
 /// test's own process is left out.
-pub fn with_mark(mark: &str) -> Vec<Alive> {
+pub fn with_mark(mark: &str) -> Vec<LiveProcess> {
     let entries = fs::read_dir("/proc").expect("there is a /proc").flatten();
     let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
     let own_pid = i32::try_from(std::process::id()).expect("a pid is positive");
@@ -26,7 +26,7 @@ pub fn with_mark(mark: &str) -> Vec<Alive> {
 }
 
 /// Kills the processes by their ids.
-pub fn kill(processes: &[Alive]) {
+pub fn kill(processes: &[LiveProcess]) {
     for process in processes {
         if let Some(pid) = Pid::from_raw(process.pid) {
             // Ignore the error for a process that has already exited.
@@ -48,7 +48,7 @@ pub fn catches(pid: Pid, signal: Signal) -> bool {
 
 /// Returns the process if it has the mark. Zombies never match, because they have no command line,
 /// environment or directory.
-fn read_if_marked(pid: i32, mark: &str) -> Option<Alive> {
+fn read_if_marked(pid: i32, mark: &str) -> Option<LiveProcess> {
     let proc_dir = Path::new("/proc").join(pid.to_string());
     let line = fs::read(proc_dir.join("cmdline")).unwrap_or_default();
     let environment = fs::read(proc_dir.join("environ")).unwrap_or_default();
@@ -57,7 +57,10 @@ fn read_if_marked(pid: i32, mark: &str) -> Option<Alive> {
         || contains(&environment, mark)
         || directory.to_string_lossy().contains(mark);
     let line = String::from_utf8_lossy(&line).replace('\0', " ");
-    has_mark.then_some(Alive { pid, line })
+    has_mark.then_some(LiveProcess {
+        pid,
+        command_line: line,
+    })
 }
 
 fn contains(bytes: &[u8], mark: &str) -> bool {

@@ -1,7 +1,7 @@
 //! Tests that tasks submitted by invited people cannot read keys or change Muster's state
 //! (guarantee P8).
 
-use crate::fixture::{Fixture, Ran, sh};
+use crate::fixture::{Fixture, RunResult, sh};
 use crate::hosts::{Host, Hosts, Process};
 
 #[test]
@@ -143,6 +143,6 @@ fn start<'a>(hosts: &'a Hosts, options: &str) -> (Host<'a>, Host<'a>, [Process<'
     (owner, carol, [master, worker])
 }
 
-fn run(person: &Host<'_>, options: &str, script: &str) -> Ran {
+fn run(person: &Host<'_>, options: &str, script: &str) -> RunResult {
     person.run(format!("submit --wait {options} -- {}", sh(script)))
 }

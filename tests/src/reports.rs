@@ -8,7 +8,7 @@ use std::process::Command;
 use muster_testkit::require_program;
 
 use crate::daemon::Daemon;
-use crate::fixture::{Fixture, Running, finished, sh};
+use crate::fixture::{Fixture, Running, run_to_end, sh};
 use crate::pages::{Pages, TOKEN, get};
 use crate::wait::{LONG, SOON, until_true};
 
@@ -50,7 +50,7 @@ fn the_pages_of_a_project_show_workers_that_leave_and_tasks_that_fail() {
     until_true("the worker answers again", SOON, || {
         !get(&address, "/").contains("no answer for ")
     });
-    worker.leave();
+    worker.stop();
     until_true("the page shows no workers", SOON, || {
         get(&address, "/").contains("No worker or site is connected")
     });
@@ -123,8 +123,8 @@ fn a_run_leaves_a_report_whose_attempts_add_up() {
         assert!(found, "{row:?} in {report}");
     }
     let events = fixture.run("events last", SOON).ended_with(0).json_lines();
-    let is_worker = |event: &serde_json::Value| event["event"] == "slots_changed";
-    assert!(events.iter().any(is_worker));
+    let is_slot_change = |event: &serde_json::Value| event["event"] == "slots_changed";
+    assert!(events.iter().any(is_slot_change));
     let scenario =
         Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/first-steps/desktops.toml");
     fixture
@@ -162,7 +162,7 @@ fn on_done_task_runs_after_the_other_tasks() {
         .chain(shlex::split(&script).expect("the quotes are balanced"))
         .collect();
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
-    finished(fixture.muster(&args), SOON).ended_with(0);
+    run_to_end(fixture.muster(&args), SOON).ended_with(0);
     until_true("the --on-done command has run", LONG, || done.exists());
     fixture.run("wait last --project p", LONG).ended_with(1);
 }
@@ -202,7 +202,7 @@ fn a_master_knows_the_pools_of_its_sites() {
         let pool = &status[0]["pools"][0];
         pool["site"] == "campus" && pool["name"] == "gpu" && pool["size"]["slots"] == 2
     });
-    worker.leave();
+    worker.stop();
     until_true("the event log shows an empty pool", SOON, || {
         let events = fixture.run("events p", SOON).json_lines();
         events

@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use crate::daemon::Daemon;
 use crate::fixture::{Fixture, sh};
 use crate::ledger::Ledger;
-use crate::wait::{LONG, SOON, pass, until_true};
+use crate::wait::{LONG, SOON, sleep_for, until_true};
 
 #[test]
 fn f8_a_site_finishes_its_reserve_across_a_restart_while_the_master_sleeps() {
@@ -100,7 +100,7 @@ fn a_pools_worker_with_undelivered_results_outlasts_its_idle_timeout() {
     open_gate(&fixture, 1);
     // Without `--result-timeout`, the worker would exit during this pause. The pause exceeds the
     // idle timeout plus the time that a stopping worker spends on delivering results.
-    pass(Duration::from_secs(23));
+    sleep_for(Duration::from_secs(23));
     foreman.start();
 
     fixture.run("wait --project p", LONG).ended_with(0);

@@ -11,7 +11,7 @@ use std::process::Command;
 use rustix::process::Signal;
 
 use crate::daemon::Daemon;
-use crate::fixture::{Fixture, Ran, Running};
+use crate::fixture::{Fixture, RunResult, Running};
 use crate::wait::{LONG, SOON, until_true};
 
 #[test]
@@ -21,20 +21,20 @@ fn repeated_restores_never_return_an_old_tasks_result() {
     back_up(&fixture, &mut master);
     let mut foreman = Daemon::foreman(&fixture, "campus", &[master.address()]);
     let _worker = Daemon::worker(&fixture, "w", &foreman.address(), 2);
-    let mut numbers = Vec::new();
+    let mut task_numbers = Vec::new();
     for round in 1..=2 {
         let started_marker = fixture.path(&format!("began-{round}"));
         let script = format!(
             "touch {0}; while test -e {0}; do sleep 0.1; done; echo $WORD",
             started_marker.display()
         );
-        numbers.push(submit(&fixture, &format!("--env WORD=old '{script}'")));
+        task_numbers.push(submit(&fixture, &format!("--env WORD=old '{script}'")));
         until_true("the task runs", LONG, || started_marker.exists());
         // Pause the site, so that it reports the old task only after the new task is queued.
         foreman.signal(Signal::STOP);
         master = restore(&fixture, master, "--take-over");
         fs::remove_file(&started_marker).expect("the task ends");
-        numbers.push(submit(
+        task_numbers.push(submit(
             &fixture,
             &format!("--env WORD=new{round} 'echo $WORD'"),
         ));
@@ -43,7 +43,7 @@ fn repeated_restores_never_return_an_old_tasks_result() {
         assert_eq!(waited.stdout, format!("new{round}\n"));
     }
     // Of the four tasks, only the one submitted after the second restore still exists.
-    for lost in &numbers[..3] {
+    for lost in &task_numbers[..3] {
         assert!(lost.parse::<i32>().is_ok());
         assert_lost(&fixture, &format!("wait --project p {lost}"));
     }
@@ -266,7 +266,7 @@ fn a_range_that_spans_a_restore_gives_a_warning_on_another_computer() {
 }
 
 /// Runs a command with a separate state directory, as if on another computer. It must succeed.
-fn run_on_other_computer(fixture: &Fixture, line: &str) -> Ran {
+fn run_on_other_computer(fixture: &Fixture, line: &str) -> RunResult {
     let mut command = fixture.muster(line);
     command.env("MUSTER_STATE", fixture.path("other-computer"));
     Running::start(command).finish(LONG).ended_with(0)
@@ -296,7 +296,7 @@ fn assert_lost(fixture: &Fixture, line: &str) {
 }
 
 fn back_up(fixture: &Fixture, master: &mut Daemon<'_>) {
-    assert!(master.leave().success());
+    assert!(master.stop().success());
     let copied = Command::new("cp")
         .arg("-a")
         .args([master.state_dir(), fixture.path("backup")])

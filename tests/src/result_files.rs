@@ -121,14 +121,14 @@ fn a_step_that_reads_the_output_of_a_failed_task_is_warned() {
             .stderr
             .contains("1 input of this command, such as \"out/b\"")
     };
-    let first = |final_command: &str| {
+    let first_step = |final_command: &str| {
         format!(
             "--output out/{{}} -- {} ::: a b",
             sh(&format!("echo part > out/{{}}; {final_command}"))
         )
     };
     // Task `b` fails and leaves a partial `out/b`. The last argument is the expected exit status.
-    assert!(!warns(&first("test {} = a"), 1));
+    assert!(!warns(&first_step("test {} = a"), 1));
 
     for line in [
         "cat {} ::: out/a out/b",
@@ -138,7 +138,7 @@ fn a_step_that_reads_the_output_of_a_failed_task_is_warned() {
         assert!(warns(line, 0), "{line}");
     }
     assert!(!warns("cat {} ::: out/a", 0));
-    assert!(!warns(&first("true"), 0));
+    assert!(!warns(&first_step("true"), 0));
     assert!(!warns("cat {} ::: out/a out/b", 0));
 }
 
@@ -147,11 +147,11 @@ fn after_each_with_a_shorter_list_takes_files_from_their_producer() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     fixture.write("b.mid", "old");
-    let first = format!(
+    let first_step = format!(
         "submit --output {{}}.mid {} ::: a b",
         sh("echo new {} > {}.mid")
     );
-    fixture.run(first, SOON).ended_with(0);
+    fixture.run(first_step, SOON).ended_with(0);
 
     let second = fixture
         .run("submit --after-each last cat {} ::: b.mid", SOON)

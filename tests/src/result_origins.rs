@@ -7,7 +7,7 @@
 use std::fs;
 
 use crate::daemon::Daemon;
-use crate::fixture::{Fixture, Ran, finished, sh};
+use crate::fixture::{Fixture, RunResult, run_to_end, sh};
 use crate::wait::SOON;
 
 #[test]
@@ -69,7 +69,7 @@ fn task_from_another_directory_overwrites_only_that_directorys_results() {
     let submit_elsewhere_and_wait = |text: &str| {
         let mut submit = fixture.muster(format!("submit {}", write_task_args(text)));
         submit.current_dir(fixture.path("other"));
-        finished(submit, SOON).ended_with(0);
+        run_to_end(submit, SOON).ended_with(0);
         fixture.run("wait all", SOON).ended_with(0);
     };
     submit_elsewhere_and_wait("first");
@@ -96,8 +96,8 @@ fn write_task_args(text: &str) -> String {
 }
 
 /// Submits with a separate state directory, as if from another computer.
-fn submit_foreign(fixture: &Fixture, master: &str, line: &str) -> Ran {
+fn submit_foreign(fixture: &Fixture, master: &str, line: &str) -> RunResult {
     let mut submit = fixture.muster(format!("submit --master {master} {line}"));
     submit.env("MUSTER_STATE", fixture.path("another-computer"));
-    finished(submit, SOON)
+    run_to_end(submit, SOON)
 }

@@ -46,10 +46,10 @@ fn u2_resume_refuses_tasks_that_another_command_is_running() {
 fn u2_absolute_paths_and_wildcard_matches_count_as_inputs() {
     for options in ["--in-place", "--output {}.all"] {
         let fixture = Fixture::new();
-        let (reference, ledger) = (fixture.work().join("reference"), fixture.path("ledger"));
+        let (reference, run_log) = (fixture.work().join("reference"), fixture.path("ledger"));
         let line = format!(
             "run -q --resume-changed {options} 'echo >> {}; cat {} {{}}_* > {{}}.all' ::: a",
-            ledger.display(),
+            run_log.display(),
             reference.display()
         );
         fixture.write("a_1", "1");
@@ -65,7 +65,7 @@ fn u2_absolute_paths_and_wildcard_matches_count_as_inputs() {
             assert_eq!(fixture.read("a.all"), expected, "{options}");
         }
         assert_eq!(
-            fs::read_to_string(ledger).expect("the log of runs"),
+            fs::read_to_string(run_log).expect("the log of runs"),
             // Each run adds a line. There are three, because writing `other` causes no rerun.
             "\n\n\n",
             "{options}"

@@ -4,7 +4,7 @@
 //! `muster retry` submits new tasks and prints their numbers, for example `5-8`.
 
 use crate::daemon::Daemon;
-use crate::fixture::{Fixture, finished, sh};
+use crate::fixture::{Fixture, run_to_end, sh};
 use crate::wait::{SOON, until_true};
 
 #[test]
@@ -14,7 +14,7 @@ fn retry_keeps_the_original_environment() {
     let with_seed = |seed: &str, line: String| {
         let mut command = fixture.muster(line);
         command.env("SEED", seed);
-        finished(command, SOON)
+        run_to_end(command, SOON)
     };
     let script = sh(&format!(
         "test -e {} && echo $SEED",

@@ -81,7 +81,7 @@ fn a_corrected_time_limit_runs_only_the_failed_row_again() {
 }
 
 #[test]
-fn jobs_limits_the_tasks_of_all_rows_together() {
+fn the_jobs_limit_applies_to_all_rows_together() {
     let hosts = Hosts::new();
     let host = hosts.host("owner");
     // `mkdir` fails if two tasks run at the same time.

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
-use crate::fixture::{Fixture, finished, is_soak};
+use crate::fixture::{Fixture, is_soak, run_to_end};
 use crate::rng::Rng;
 use crate::wait::SOON;
 
@@ -44,9 +44,9 @@ enum Entry {
     Link(PathBuf),
 }
 
-fn list(top: &Path) -> Listing {
+fn list(root: &Path) -> Listing {
     let mut listing = Listing::new();
-    let mut pending = vec![top.to_owned()];
+    let mut pending = vec![root.to_owned()];
     while let Some(dir) = pending.pop() {
         for entry in fs::read_dir(&dir).expect("a directory") {
             let path = entry.expect("an entry").path();
@@ -62,7 +62,7 @@ fn list(top: &Path) -> Listing {
                 Entry::File { mode, contents }
             };
             let name = path
-                .strip_prefix(top)
+                .strip_prefix(root)
                 .expect("the path is below the root")
                 .to_owned();
             listing.insert(name, entry);
@@ -74,8 +74,8 @@ fn list(top: &Path) -> Listing {
 /// One random case: a directory, and a script that changes it.
 struct Case<'a> {
     rng: &'a mut Rng,
-    top: PathBuf,
-    /// Existing files, relative to `top`.
+    root: PathBuf,
+    /// Existing files, relative to `root`.
     files: Vec<PathBuf>,
     directories: Vec<PathBuf>,
     names_generated: u32,
@@ -86,12 +86,12 @@ impl Case<'_> {
         &from[rng.below(from.len() as u64) as usize]
     }
 
-    /// Fills `top` with random files, directories and symbolic links.
+    /// Fills `root` with random files, directories and symbolic links.
     fn fill(&mut self) {
         for (n, name) in NAMES.into_iter().enumerate() {
             let relative_path =
                 Self::pick(self.rng, &self.directories).join(OsStr::from_bytes(name));
-            let path = self.top.join(&relative_path);
+            let path = self.root.join(&relative_path);
             match self.rng.below(8) {
                 0 | 1 => {
                     fs::create_dir(&path).expect("a directory");
@@ -207,25 +207,25 @@ fn random_scripts_give_the_same_files_as_without_muster() {
     let cases = if is_soak() { 500 } else { 12 };
     for case in 0..cases {
         let dir = |kind: &str| fixture.path(&format!("{case}-{kind}"));
-        let (before, plain) = (dir("before"), dir("plain"));
+        let (before, without_muster) = (dir("before"), dir("plain"));
         fs::create_dir(&before).expect("a directory");
         let mut generator = Case {
             rng: &mut rng,
-            top: before.clone(),
+            root: before.clone(),
             files: Vec::new(),
             directories: vec![PathBuf::new()],
             names_generated: 0,
         };
         generator.fill();
         let script = generator.script();
-        copy(&before, &plain);
-        shell(&plain, &script);
-        let (original, expected) = (list(&before), list(&plain));
+        copy(&before, &without_muster);
+        shell(&without_muster, &script);
+        let (original, expected) = (list(&before), list(&without_muster));
 
         let in_place = dir("in-place");
         copy(&before, &in_place);
         let mut command = fixture.muster("run --quiet --in-place -- sh -c");
-        finished(
+        run_to_end(
             {
                 command.arg(&script).current_dir(&in_place);
                 command
@@ -247,7 +247,7 @@ fn random_scripts_give_the_same_files_as_without_muster() {
             .args(["--allow-unchanged", "--", "sh", "-c"])
             .arg(&script);
         command.current_dir(&sandbox);
-        finished(command, SOON).ended_with(0);
+        run_to_end(command, SOON).ended_with(0);
         let actual = list(&sandbox);
         for (name, entry) in &original {
             // A file that the script deleted in the sandbox must still be here, unchanged.

@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
-use crate::fixture::{CommandLine, Fixture, Ran, finished};
+use crate::fixture::{CommandLine, Fixture, RunResult, run_to_end};
 use crate::wait::LONG;
 
 /// A host whose mock programs come first in `PATH`.
@@ -26,12 +26,12 @@ impl Host {
         Host { fixture }
     }
 
-    pub fn run(&self, line: impl CommandLine) -> Ran {
+    pub fn run(&self, line: impl CommandLine) -> RunResult {
         self.finish(self.fixture.muster(line))
     }
 
-    pub fn finish(&self, command: Command) -> Ran {
-        finished(self.with_mocks(command), LONG)
+    pub fn finish(&self, command: Command) -> RunResult {
+        run_to_end(self.with_mocks(command), LONG)
     }
 
     pub fn with_mocks(&self, mut command: Command) -> Command {

@@ -29,11 +29,11 @@ fn cron_restarts_a_killed_master() {
     fs::write(&table, "0 3 * * * backup\n").expect("a file");
     host.run("service install master --project kept --listen 127.0.0.1:0")
         .ended_with(0);
-    let first = until("the service runs", SOON, || host.service_pid());
+    let first_pid = until("the service runs", SOON, || host.service_pid());
     until_true("the master answers", SOON, || {
         host.run("status --project kept").code == Some(0)
     });
-    let killed = Command::new("kill").args(["-9", &first]).status();
+    let killed = Command::new("kill").args(["-9", &first_pid]).status();
     assert!(killed.expect("kill runs").success());
     until_true("the service has exited", SOON, || {
         host.service_pid().is_none()
@@ -58,11 +58,11 @@ fn cron_restarts_a_killed_master() {
         assert!(started.expect("setsid runs").success());
     };
     run_cron_entry();
-    let second = until("cron restarts the service", SOON, || host.service_pid());
-    assert_ne!(first, second);
+    let second_pid = until("cron restarts the service", SOON, || host.service_pid());
+    assert_ne!(first_pid, second_pid);
     run_cron_entry();
     let listed = until("the service is listed", SOON, || host.service_pid());
-    assert_eq!(listed, second, "the service is not started twice");
+    assert_eq!(listed, second_pid, "the service is not started twice");
     host.run("service remove muster-master-kept").ended_with(0);
     let remaining = fs::read_to_string(&table).expect("a table");
     assert_eq!(remaining, "0 3 * * * backup\n");
@@ -172,19 +172,23 @@ fn install_applies_changes_and_rolls_back_on_failure() {
         installed.stderr.contains("unoptimised build"),
         simulated.stderr.contains("unoptimised build"),
     );
-    let first = host.service_pid();
+    let first_pid = host.service_pid();
     install("--listen 127.0.0.1:0").ended_with(0);
     assert_eq!(
         host.service_pid(),
-        first,
+        first_pid,
         "an identical install does not restart"
     );
     install("--listen 127.0.0.1:0 --max-open-tasks 2").ended_with(0);
     install(&occupied_port).ended_with(1);
-    let before = host.service_pid();
+    let pid_before_restart = host.service_pid();
     host.run("service restart muster-master-p").ended_with(0);
 
-    assert!(first.is_some() && before.is_some() && host.service_pid() != before);
+    assert!(
+        first_pid.is_some()
+            && pid_before_restart.is_some()
+            && host.service_pid() != pid_before_restart
+    );
     // The failed install was rolled back, so the limit of two open tasks still applies.
     let refused = host.run("submit true ::: 1 2 3");
     assert!(refused.stderr.contains("--max-open-tasks"), "{refused:?}");
@@ -205,18 +209,18 @@ fn master_adopts_a_new_catalog_and_the_dashboard_keeps_its_url() {
             .lines()
             .any(|line| line.starts_with("p "))
     });
-    let link = || {
+    let install_and_get_url = || {
         let stdout = host.run("service install web").ended_with(0).stdout;
         stdout
             .lines()
             .find(|line| line.starts_with("http"))
             .map(str::to_owned)
     };
-    let first = link().expect("a link");
+    let first = install_and_get_url().expect("a link");
 
     host.run("service restart muster-web").ended_with(0);
 
-    assert_eq!(link().as_ref(), Some(&first));
+    assert_eq!(install_and_get_url().as_ref(), Some(&first));
     let (address, token) = first.split_once("/?token=").expect("a token");
     until_true("the metrics have the catalog", SOON, || {
         let mut curl = Command::new("curl");

@@ -4,15 +4,15 @@
 use muster_testkit::require_program;
 
 use crate::daemon::Daemon;
-use crate::fixture::{Fixture, finished};
+use crate::fixture::{Fixture, run_to_end};
 use crate::wait::LONG;
 
 /// Returns a script that briefly holds one of `count` locks, and prints its name. The locks are
 /// directories named `PREFIX.1`, `PREFIX.2` and so on. The script fails if all locks are taken.
-fn lock_script(dir: &str, count: u32) -> String {
+fn lock_script(lock_prefix: &str, count: u32) -> String {
     format!(
-        "for n in $(seq {count}); do mkdir {dir}.$n 2> /dev/null || continue; \
-         echo {dir}.$n; sleep 0.5; rmdir {dir}.$n; exit 0; done; exit 1 # {{}}"
+        "for n in $(seq {count}); do mkdir {lock_prefix}.$n 2> /dev/null || continue; \
+         echo {lock_prefix}.$n; sleep 0.5; rmdir {lock_prefix}.$n; exit 0; done; exit 1 # {{}}"
     )
 }
 
@@ -21,7 +21,7 @@ fn lock_script(dir: &str, count: u32) -> String {
 fn locks_taken(fixture: &Fixture, options: &str, script: &str) -> Vec<String> {
     let mut command = fixture.muster(format!("run --array 1-12 --retries 0 {options} -- sh -c"));
     command.arg(script);
-    let stdout = finished(command, LONG).ended_with(0).stdout;
+    let stdout = run_to_end(command, LONG).ended_with(0).stdout;
     let mut locks = Vec::from_iter(
         stdout
             .lines()
@@ -87,11 +87,11 @@ fn fractional_requests_share_a_gpu() {
         8,
         &[("CUDA_VISIBLE_DEVICES", "4,6")],
     );
-    let dir = format!("{}$CUDA_VISIBLE_DEVICES", fixture.path("gpu").display());
+    let lock_prefix = format!("{}$CUDA_VISIBLE_DEVICES", fixture.path("gpu").display());
     let locks = locks_taken(
         &fixture,
         &format!("--master {master} --gpus 0.5"),
-        &lock_script(&dir, 2),
+        &lock_script(&lock_prefix, 2),
     );
     // GPUs 4 and 6 each had two tasks at once.
     assert_eq!(locks, ["gpu4.1", "gpu4.2", "gpu6.1", "gpu6.2"]);
@@ -100,12 +100,12 @@ fn fractional_requests_share_a_gpu() {
 #[test]
 fn a_local_run_gives_each_task_a_gpu_of_this_host() {
     let fixture = Fixture::new();
-    let dir = format!("{}$CUDA_VISIBLE_DEVICES", fixture.path("gpu").display());
+    let lock_prefix = format!("{}$CUDA_VISIBLE_DEVICES", fixture.path("gpu").display());
     let mut command = fixture.muster("run --array 1-4 --gpus 1 -- sh -c");
     command
-        .arg(lock_script(&dir, 1))
+        .arg(lock_script(&lock_prefix, 1))
         .env("CUDA_VISIBLE_DEVICES", "3");
-    let stdout = finished(command, LONG).ended_with(0).stdout;
+    let stdout = run_to_end(command, LONG).ended_with(0).stdout;
     assert_eq!(stdout.matches("gpu3.1\n").count(), 4);
 }
 
@@ -136,7 +136,7 @@ fn several_mpi_programs_run_at_once_and_none_is_bound_to_cores() {
         "run --master {master} --array 1-4 --cores 2 -- mpirun -n 2 sh -c"
     ));
     command.arg(script);
-    let stdout = finished(command, LONG).ended_with(0).stdout;
+    let stdout = run_to_end(command, LONG).ended_with(0).stdout;
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let cores = status
         .lines()

@@ -12,20 +12,20 @@ fn a_workload_runs_for_real_and_simulated() {
         "sim validate --workload churn --tasks 200 --keep kept --json",
         SOON,
     );
-    let line = result.json();
+    let comparison = result.json();
     // The command must exit with status 1 exactly if the two durations differ by more than 10%.
     // This test does not require them to agree, because concurrent tests slow the real run down.
     // The simulator's own tests check its accuracy against recorded runs.
     let [real_s, simulated_s] =
-        ["real", "simulated"].map(|side| line[side]["makespan_s"].as_f64().unwrap());
+        ["real", "simulated"].map(|side| comparison[side]["makespan_s"].as_f64().unwrap());
     assert_eq!(
         result.code,
         Some(((simulated_s / real_s - 1.0).abs() > 0.1).into()),
         "{result:#?}"
     );
-    assert_eq!(line["schema"], "muster.sim.validate/1");
+    assert_eq!(comparison["schema"], "muster.sim.validate/1");
     for side in ["real", "simulated"] {
-        let side = &line[side];
+        let side = &comparison[side];
         assert_eq!(
             (&side["results"], &side["failed"]),
             (&200.into(), &0.into())
@@ -184,20 +184,23 @@ fn sim_from_includes_slots_and_dependencies() {
     let scenario = fixture.run("sim from p", SOON).ended_with(0).stdout;
     std::fs::write(fixture.work().join("p.toml"), &scenario).expect("a file");
     // On two cores, four one-second tasks and their successor need 3 s. With more workers, 2 s.
-    for (changes, rounds) in [("", 3.0), ("--set total_workers=9", 2.0)] {
+    for (changes, min_seconds) in [("", 3.0), ("--set total_workers=9", 2.0)] {
         let report = fixture
             .run(format!("sim run p.toml --json {changes}"), SOON)
             .ended_with(0)
             .json();
         assert_eq!(report["received"], 5, "{scenario}");
-        assert!(report["makespan_s"].as_f64() >= Some(rounds), "{scenario}");
+        assert!(
+            report["makespan_s"].as_f64() >= Some(min_seconds),
+            "{scenario}"
+        );
     }
     assert!(scenario.contains("cores = 2"), "{scenario}");
 }
 
 #[test]
 fn scale_benchmark_measures_each_role_and_both_restarts() {
-    let line = Fixture::new()
+    let report = Fixture::new()
         .run(
             "bench scale --workers 6 --foremen 2 --seconds 1 --json",
             LONG,
@@ -213,8 +216,8 @@ fn scale_benchmark_measures_each_role_and_both_restarts() {
         "/worker/seconds",
     ] {
         assert!(
-            line.pointer(field).and_then(|number| number.as_f64()) > Some(0.0),
-            "{field}: {line}"
+            report.pointer(field).and_then(|number| number.as_f64()) > Some(0.0),
+            "{field}: {report}"
         );
     }
 }

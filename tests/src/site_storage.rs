@@ -39,7 +39,7 @@ fn x12_output_is_stored_from_any_site_without_a_copy_at_the_master() {
         let script = sh("mkdir -p d/e; head -c 3000000 /dev/urandom > d/e/big; cksum < d/e/big");
         let producer = run(format!("--json --output-to d=nd:results/{name} {script}")).last_json();
 
-        let sum = fixture.sum_of(&format!("results/{name}/e/big"));
+        let sum = fixture.cksum_of(&format!("results/{name}/e/big"));
         let has_sum = |text: &str| text.split_whitespace().next() == sum.split_whitespace().next();
         assert!(has_sum(producer["stdout"].as_str().unwrap()), "{producer}");
         assert_eq!(
@@ -61,7 +61,7 @@ fn x12_output_is_stored_from_any_site_without_a_copy_at_the_master() {
             let read = run(format!("--json {input} {}", sh("cksum < d/e/big"))).last_json();
             assert!(has_sum(read["stdout"].as_str().unwrap()), "{read}");
         }
-        worker.leave();
+        worker.stop();
     }
     assert!(!fixture.work().join("d").exists());
 }
@@ -80,12 +80,12 @@ fn failed_write_is_retried_without_rerunning_the_task() {
     for name in ["a", "b", "c"] {
         run(&format!("submit {}", task(name)), 0);
     }
-    storage_site.leave();
+    storage_site.stop();
     // Restart the site with read-only storage, so that the tasks run but their writes fail.
     let mut storage_site = site(&fixture, "nd", &master.address(), "--data results=results");
     let mut first = worker(&fixture, "nd", &storage_site.address());
     run("wait all", 1);
-    first.leave();
+    first.stop();
     storage_site.kill();
     let mut storage_site = site(
         &fixture,
@@ -142,7 +142,7 @@ fn u2_a_resume_compares_the_inputs_at_a_site() {
     assert_eq!(run("--resume-changed").stdout, "a113\nb213\n");
 
     // While the site is unreachable, the resume fails without marking any task as failed.
-    storage_site.leave();
+    storage_site.stop();
     let while_unreachable = fixture.run(line("--resume-changed"), LONG);
     assert_ne!(while_unreachable.code, Some(0));
     let _restarted_site = site(

@@ -60,14 +60,14 @@ fn lines(host: &Host<'_>, name: &str) -> Vec<String> {
 fn m15_a_waiting_run_gets_all_results_although_each_primary_loses_its_disk() {
     let hosts = Hosts::new();
     let mut pair = start(&hosts);
-    let (owner, losses, tasks) = (&pair.owner, if is_soak() { 5 } else { 2 }, 120);
+    let (owner, failovers, tasks) = (&pair.owner, if is_soak() { 5 } else { 2 }, 120);
     (1..=tasks).for_each(|n| owner.write(&format!("{n}.in"), &format!("input {n}\n")));
     // Release the tasks in batches, so that each primary is killed with waiting, running and
     // finished tasks. With batches of 40, a task waits for the file `gate0` if fewer than 40 tasks
     // have run, for `gate1` if fewer than 80 have, and so on. The gate does not depend on the
     // task's number, because tasks may start out of order.
     owner.write("runs", "");
-    let (home, batch_size) = (owner.home.display(), tasks / (losses + 1));
+    let (home, batch_size) = (owner.home.display(), tasks / (failovers + 1));
     let script = format!(
         "until [ -e {home}/gate$(($(wc -l < {home}/runs) / {batch_size})) ]; do sleep 0.05; done; echo {{}} >> {home}/runs; cat {{}}.in {{}}.in > {{}}.out"
     );
@@ -76,21 +76,21 @@ fn m15_a_waiting_run_gets_all_results_although_each_primary_loses_its_disk() {
         sh(&script)
     )));
 
-    for loss in 0..losses {
-        owner.write(&format!("gate{loss}"), "");
+    for failover in 0..failovers {
+        owner.write(&format!("gate{failover}"), "");
         until_true("tasks have run", LONG, || {
-            lines(owner, "runs").len() > loss * batch_size + batch_size / 2
+            lines(owner, "runs").len() > failover * batch_size + batch_size / 2
         });
-        let (host, master) = (&pair.hosts[loss % 2], &mut pair.masters[loss % 2]);
+        let (host, master) = (&pair.hosts[failover % 2], &mut pair.masters[failover % 2]);
         master.kill();
         fs::remove_dir_all(host.master_dir("p")).unwrap();
         // This status request blocks until the standby has taken over. The project's epoch starts
         // at 1, and each takeover adds one.
-        assert_eq!(owner.status("p").unwrap()["epoch"], loss + 2);
+        assert_eq!(owner.status("p").unwrap()["epoch"], failover + 2);
         *master = host.start("p", "master --project p --standby");
         wait_for_state(owner, "in_sync");
     }
-    owner.write(&format!("gate{losses}"), "");
+    owner.write(&format!("gate{failovers}"), "");
 
     run.finish(LONG).ended_with(0);
     for n in 1..=tasks {
@@ -145,13 +145,16 @@ fn hand_over_swaps_the_roles_in_both_directions() {
     let mut pair = start(&hosts);
     let owner = &pair.owner;
 
-    for (round, primary) in [(1, 1), (2, 0)] {
+    for (task_number, new_primary_index) in [(1, 1), (2, 0)] {
         let output = owner.output("master hand-over --project p");
 
-        assert!(output.contains(&pair.masters[primary].address), "{output}");
+        assert!(
+            output.contains(&pair.masters[new_primary_index].address),
+            "{output}"
+        );
         assert_eq!(
             owner.output("submit --project p true"),
-            format!("{round}\n")
+            format!("{task_number}\n")
         );
         wait_for_state(owner, "in_sync");
     }

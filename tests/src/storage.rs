@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::daemon::Daemon;
-use crate::fixture::{Fixture, finished};
+use crate::fixture::{Fixture, run_to_end};
 use crate::wait::{SOON, until_true};
 
 /// The size of the test data, chosen to differ from the size of any of Muster's own files.
@@ -90,7 +90,7 @@ fn master_remembers_its_scratch_directory() {
 
     assert_eq!(
         fixture.run("wait", SOON).ended_with(0).stdout,
-        fixture.sum_of("in")
+        fixture.cksum_of("in")
     );
 }
 
@@ -119,7 +119,7 @@ fn batch_worker_cleans_up_after_a_killed_worker_and_itself() {
     until_true("the files are removed", SOON, || {
         test_data_files(&scratch).is_empty()
     });
-    worker.leave();
+    worker.stop();
 
     assert_eq!(files_below(&scratch), []);
 }
@@ -185,7 +185,7 @@ fn the_temporary_directory_of_a_task_outlasts_a_logout() {
     );
     let mut command = fixture.muster(line);
     command.env("XDG_RUNTIME_DIR", runtime.path());
-    finished(command, SOON).ended_with(0);
+    run_to_end(command, SOON).ended_with(0);
 }
 
 fn await_outcomes(fixture: &Fixture, count: u64) {

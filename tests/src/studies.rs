@@ -10,7 +10,7 @@ use crate::daemon::Daemon;
 use crate::fixture::{Fixture, Running};
 use crate::wait::{SOON, until_true};
 
-fn start(fixture: &Fixture) -> [Daemon<'_>; 2] {
+fn start_project(fixture: &Fixture) -> [Daemon<'_>; 2] {
     let mut master = Daemon::master(fixture, "p");
     [Daemon::worker(fixture, "w", &master.address(), 2), master]
 }
@@ -24,7 +24,7 @@ fn unsaved_result_is_saved_later_without_rerunning() {
         ("run --on p", "retry"),
     ] {
         let fixture = Fixture::new();
-        let _daemons = start(&fixture);
+        let _daemons = start_project(&fixture);
         fixture.write(
             "s",
             format!(
@@ -58,7 +58,7 @@ fn unsaved_result_is_saved_later_without_rerunning() {
 #[test]
 fn a_script_of_submits_repeats_only_the_changed_chain() {
     let fixture = Fixture::new();
-    let _daemons = start(&fixture);
+    let _daemons = start_project(&fixture);
     let script = || {
         [
             "submit --resume-changed --output {}.1 'cat {} > {}.1' ::: a b",
@@ -82,7 +82,7 @@ fn a_script_of_submits_repeats_only_the_changed_chain() {
 #[test]
 fn last_selector_explains_itself_and_commands_are_shown_with_bash() {
     let fixture = Fixture::new();
-    let _daemons = start(&fixture);
+    let _daemons = start_project(&fixture);
     fixture
         .run("submit 'cat <(echo hi); exit 3'", SOON)
         .ended_with(0);
@@ -158,7 +158,7 @@ fn in_place_resume_reruns_for_edited_inputs_and_warns_of_other_changes() {
 #[test]
 fn oversized_environment_variable_is_reported() {
     let fixture = Fixture::new();
-    let _daemons = start(&fixture);
+    let _daemons = start_project(&fixture);
     let mut command = fixture.muster("run --on p --in-place true");
     command.env("SEARCH_PATH", "x".repeat(33_000));
 
@@ -173,7 +173,7 @@ fn oversized_environment_variable_is_reported() {
 #[test]
 fn here_selector_includes_tasks_that_a_resume_skipped() {
     let fixture = Fixture::new();
-    let _daemons = start(&fixture);
+    let _daemons = start_project(&fixture);
     let script = || {
         [
             "run --on p --resume-changed --output {}.1 'cat {} > {}.1' ::: a b",
@@ -243,7 +243,7 @@ fn a_step_warns_of_an_old_output_until_its_failed_task_succeeds_again() {
 #[test]
 fn submit_reports_failed_predecessors_and_suggests_projects() {
     let fixture = Fixture::new();
-    let _daemons = start(&fixture);
+    let _daemons = start_project(&fixture);
     fixture
         .run("submit --wait test {} = a ::: a b", SOON)
         .ended_with(1);
@@ -268,7 +268,7 @@ fn submit_reports_failed_predecessors_and_suggests_projects() {
 #[test]
 fn a_step_warns_until_the_new_result_of_a_submitted_task_is_downloaded() {
     let fixture = Fixture::new();
-    let _daemons = start(&fixture);
+    let _daemons = start_project(&fixture);
     let warns_after = |line: &str| {
         fixture.run(line, SOON).ended_with(0);
         let step = fixture
@@ -291,7 +291,7 @@ fn a_step_warns_until_the_new_result_of_a_submitted_task_is_downloaded() {
 fn a_retry_warns_if_the_other_tasks_had_another_version_of_a_shared_input() {
     for front_end in ["submit --wait", "run --on p"] {
         let fixture = Fixture::new();
-        let _daemons = start(&fixture);
+        let _daemons = start_project(&fixture);
         fixture.write("model", "a");
         fixture
             .run(format!("{front_end} grep {{}} model ::: a b"), SOON)
@@ -311,7 +311,7 @@ fn a_retry_warns_if_the_other_tasks_had_another_version_of_a_shared_input() {
 #[test]
 fn explain_points_to_a_failed_local_run_while_a_project_is_running() {
     let fixture = Fixture::new();
-    let _daemons = start(&fixture);
+    let _daemons = start_project(&fixture);
 
     let has_hint = [
         ("submit --wait false", 1),

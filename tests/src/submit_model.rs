@@ -12,7 +12,7 @@ use muster_proto::rng::Rng;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::daemon::Daemon;
-use crate::fixture::{Fixture, Ran, Running, finished};
+use crate::fixture::{Fixture, RunResult, Running, run_to_end};
 use crate::wait::{SOON, until_true};
 
 #[test]
@@ -33,14 +33,14 @@ const DIRECTORIES: [&str; 2] = ["a", "b"];
 const NAMES: [&str; 3] = ["m", "n", "o"];
 
 /// Identifies a task by its directory and the name of its input file.
-type Identity = (&'static str, &'static str);
+type TaskKey = (&'static str, &'static str);
 
 /// One execution of a task.
 #[derive(Clone, Debug)]
 struct Execution {
     /// The number of the run that submitted the task.
     run: u64,
-    identity: Identity,
+    task: TaskKey,
     /// The contents of the input. The task fails if they start with `bad`, and copies them
     /// otherwise.
     input: String,
@@ -51,10 +51,10 @@ struct Sequence<'a> {
     fixture: &'a Fixture,
     rng: Rng,
     /// The seed and the steps so far, for failure messages.
-    steps: String,
-    runs: u64,
+    trace: String,
+    run_count: u64,
     /// The current contents of each task's input file.
-    inputs: BTreeMap<Identity, String>,
+    inputs: BTreeMap<TaskKey, String>,
     undelivered: Vec<Execution>,
     delivered: Vec<Execution>,
     /// Failed executions that have not been retried.
@@ -72,8 +72,8 @@ impl<'a> Sequence<'a> {
         let mut sequence = Sequence {
             fixture,
             rng: Rng::new(seed),
-            steps: format!("seed {seed}"),
-            runs: 0,
+            trace: format!("seed {seed}"),
+            run_count: 0,
             inputs: BTreeMap::new(),
             undelivered: Vec::new(),
             delivered: Vec::new(),
@@ -99,7 +99,7 @@ impl<'a> Sequence<'a> {
     fn step(&mut self) {
         let (directory, name) = (*self.rng.pick(&DIRECTORIES), *self.rng.pick(&NAMES));
         let kind = self.rng.below(12);
-        self.steps += &format!("\nstep {kind}, {directory}/{name}");
+        self.trace += &format!("\nstep {kind}, {directory}/{name}");
         match kind {
             0..=2 => self.edit((directory, name)),
             3 => {
@@ -119,33 +119,33 @@ impl<'a> Sequence<'a> {
         DIRECTORIES
             .into_iter()
             .for_each(|directory| self.resume(directory, None));
-        for (identity, input) in &self.inputs {
+        for (task, input) in &self.inputs {
             let expected = if input.starts_with("bad") {
                 "half\n"
             } else {
                 input
             };
             assert_eq!(
-                self.output(*identity).as_deref(),
+                self.output(*task).as_deref(),
                 Some(expected),
                 "{}",
-                self.steps
+                self.trace
             );
         }
     }
 
-    fn edit(&mut self, identity: Identity) {
+    fn edit(&mut self, task: TaskKey) {
         let prefix = if self.rng.permille(350) { "bad" } else { "" };
         let text = format!("{prefix}{}", self.rng.next());
-        self.fixture
-            .write(&format!("{}/{}", identity.0, identity.1), &text);
-        self.inputs.insert(identity, text);
+        self.fixture.write(&format!("{}/{}", task.0, task.1), &text);
+        self.inputs.insert(task, text);
     }
 
     fn submit(&mut self, directory: &'static str, names: &[&'static str]) {
         let started = self.begin_run(directory, names);
-        self.run(directory, &line("submit", names)).ended_with(0);
-        self.await_ends(started);
+        self.run(directory, &command_line("submit", names))
+            .ended_with(0);
+        self.await_and_check_starts(started);
     }
 
     /// Runs `muster run --resume-changed`. If `held` names a task that has to run, simulates an
@@ -153,24 +153,24 @@ impl<'a> Sequence<'a> {
     fn resume(&mut self, directory: &'static str, held: Option<&str>) {
         self.wait();
         let is_current = |name: &&'static str| {
-            let identity = (directory, *name);
+            let task = (directory, *name);
             let last = self
                 .delivered
                 .iter()
-                .filter(|execution| execution.identity == identity)
+                .filter(|execution| execution.task == task)
                 .max_by_key(|execution| execution.run);
-            let input = Some(&self.inputs[&identity]);
+            let input = Some(&self.inputs[&task]);
             last.is_some_and(|execution| !execution.has_failed() && Some(&execution.input) == input)
-                && self.output(identity).as_ref() == input
+                && self.output(task).as_ref() == input
         };
         let names = Vec::from_iter(NAMES.into_iter().filter(|name| !is_current(name)));
         let started = self.begin_run(directory, &names);
-        let line = line("run --on p --resume-changed", &NAMES);
+        let line = command_line("run --on p --resume-changed", &NAMES);
         if let Some(held) = held.filter(|name| names.contains(name)) {
             let hold = self.fixture.path(&format!("hold-{held}"));
             fs::write(&hold, "").expect("a file");
             let mut command = Running::start(self.command(directory, &line));
-            until_true(&self.steps, SOON, || {
+            until_true(&self.trace, SOON, || {
                 let tasks = self.fixture.status("--project p")["tasks"].clone();
                 self.started().len() == names.len()
                     && tasks["leased"] == 1
@@ -179,16 +179,16 @@ impl<'a> Sequence<'a> {
             kill_process(Pid::from_child(command.child()), Signal::KILL).expect("a process");
             command.finish(SOON);
             fs::remove_file(hold).expect("a file");
-            return self.await_ends(started);
+            return self.await_and_check_starts(started);
         }
         let result = self.run(directory, &line);
         assert_eq!(
             result.code,
             Some(started.iter().any(Execution::has_failed).into()),
             "{}\n{result:?}",
-            self.steps
+            self.trace
         );
-        self.await_ends(started);
+        self.await_and_check_starts(started);
         self.check_delivery();
     }
 
@@ -201,19 +201,17 @@ impl<'a> Sequence<'a> {
                 .delivered
                 .iter()
                 .filter(|execution| execution.run > old.run);
-            later.any(|execution| execution.identity == old.identity && !execution.has_failed())
+            later.any(|execution| execution.task == old.task && !execution.has_failed())
         };
         let mut started = Vec::from_iter(
             self.failed
                 .extract_if(.., |execution| !is_superseded(execution)),
         );
         for execution in &mut started {
-            execution
-                .input
-                .clone_from(&self.inputs[&execution.identity]);
+            execution.input.clone_from(&self.inputs[&execution.task]);
         }
         self.run(DIRECTORIES[0], "retry").ended_with(0);
-        self.await_ends(started);
+        self.await_and_check_starts(started);
     }
 
     /// Collects all results with `muster wait`, run in the directory of the first undelivered task.
@@ -221,11 +219,11 @@ impl<'a> Sequence<'a> {
         let Some(first) = self.undelivered.first() else {
             return;
         };
-        let waited = self.run(first.identity.0, "wait all");
+        let waited = self.run(first.task.0, "wait all");
         assert!(
             matches!(waited.code, Some(0 | 1)),
             "{}\n{waited:?}",
-            self.steps
+            self.trace
         );
         self.check_delivery();
     }
@@ -235,14 +233,13 @@ impl<'a> Sequence<'a> {
     fn check_delivery(&mut self) {
         let new = std::mem::take(&mut self.undelivered);
         for done in new.iter().filter(|execution| !execution.has_failed()) {
-            let is_later =
-                |other: &Execution| other.identity == done.identity && other.run > done.run;
+            let is_later = |other: &Execution| other.task == done.task && other.run > done.run;
             if !new.iter().chain(&self.delivered).any(is_later) {
                 assert_eq!(
-                    self.output(done.identity).as_ref(),
+                    self.output(done.task).as_ref(),
                     Some(&done.input),
                     "{}",
-                    self.steps
+                    self.trace
                 );
             }
         }
@@ -255,29 +252,29 @@ impl<'a> Sequence<'a> {
     }
 
     fn begin_run(&mut self, directory: &'static str, names: &[&'static str]) -> Vec<Execution> {
-        self.runs += 1;
+        self.run_count += 1;
         fs::write(self.fixture.path("ledger"), "").expect("a ledger");
         let execution = |name: &&'static str| Execution {
-            run: self.runs,
-            identity: (directory, name),
+            run: self.run_count,
+            task: (directory, name),
             input: self.inputs[&(directory, *name)].clone(),
         };
         names.iter().map(execution).collect()
     }
 
     /// Waits until all tasks have ended, and checks that exactly the `expected` tasks started.
-    fn await_ends(&mut self, expected: Vec<Execution>) {
-        until_true(&self.steps, SOON, || {
+    fn await_and_check_starts(&mut self, expected: Vec<Execution>) {
+        until_true(&self.trace, SOON, || {
             let tasks = self.fixture.status("--project p")["tasks"].clone();
             tasks["submitted"] == tasks["accounted"]
         });
         let mut names = Vec::from_iter(
             expected
                 .iter()
-                .map(|execution| format!("{}{}", execution.identity.0, execution.identity.1)),
+                .map(|execution| format!("{}{}", execution.task.0, execution.task.1)),
         );
         names.sort();
-        assert_eq!(self.started(), names, "{}", self.steps);
+        assert_eq!(self.started(), names, "{}", self.trace);
         self.undelivered.extend(expected);
     }
 
@@ -288,7 +285,7 @@ impl<'a> Sequence<'a> {
         names
     }
 
-    fn output(&self, (directory, name): Identity) -> Option<String> {
+    fn output(&self, (directory, name): TaskKey) -> Option<String> {
         fs::read_to_string(self.fixture.work().join(format!("{directory}/{name}.out"))).ok()
     }
 
@@ -298,14 +295,14 @@ impl<'a> Sequence<'a> {
         command
     }
 
-    fn run(&mut self, directory: &str, line: &str) -> Ran {
-        let result = finished(self.command(directory, line), SOON);
-        self.steps += &format!("\n  {line}\n{}", result.stderr);
+    fn run(&mut self, directory: &str, line: &str) -> RunResult {
+        let result = run_to_end(self.command(directory, line), SOON);
+        self.trace += &format!("\n  {line}\n{}", result.stderr);
         result
     }
 }
 
-fn line(command: &str, names: &[&str]) -> String {
+fn command_line(command: &str, names: &[&str]) -> String {
     format!(
         "{command} --output {{}}.out sh sim {{}} ::: {}",
         names.join(" ")

@@ -12,11 +12,11 @@ use crate::wait::{LONG, SOON, until_true};
 
 #[test]
 fn resume_adopts_only_unchanged_tasks() {
-    let first = "--env V=old --input s 'sh s {}' ::: a/in";
+    let original_args = "--env V=old --input s 'sh s {}' ::: a/in";
     // The columns are the resumed command, new contents for the script `s`, the expected output,
     // and the total number of submitted tasks: 1 if the task is adopted, 2 if it is replaced.
-    for (second, edit, expected, submitted) in [
-        (first, None, "old a\n", 1),
+    for (resumed_args, edit, expected, submitted) in [
+        (original_args, None, "old a\n", 1),
         (
             "--time-limit 1h --env V=old --input s 'sh s {}' ::: a/in",
             None,
@@ -29,7 +29,7 @@ fn resume_adopts_only_unchanged_tasks() {
             "old a\n",
             2,
         ),
-        (first, Some("echo edited"), "edited\n", 2),
+        (original_args, Some("echo edited"), "edited\n", 2),
         (
             "--env V=new --input s 'sh s {}' ::: a/in",
             None,
@@ -51,16 +51,20 @@ fn resume_adopts_only_unchanged_tasks() {
             fixture.write(&format!("{name}/in"), name);
         }
         let tasks = || fixture.status("--project p")["tasks"].clone();
-        let killed = Running::start(fixture.muster(format!("run --on p --joblog log {first}")));
+        let killed =
+            Running::start(fixture.muster(format!("run --on p --joblog log {original_args}")));
         until_true("the task is submitted", SOON, || tasks()["submitted"] == 1);
         drop(killed);
         if let Some(script) = edit {
             fixture.write("s", script);
         }
         let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
-        let resumed = fixture.run(format!("run --on p --joblog log --resume {second}"), LONG);
-        assert_eq!(resumed.ended_with(0).stdout, expected, "{second}");
-        assert_eq!(tasks()["submitted"], submitted, "{second}");
+        let resumed = fixture.run(
+            format!("run --on p --joblog log --resume {resumed_args}"),
+            LONG,
+        );
+        assert_eq!(resumed.ended_with(0).stdout, expected, "{resumed_args}");
+        assert_eq!(tasks()["submitted"], submitted, "{resumed_args}");
         let leftovers = fixture.run("wait --project p all", LONG);
         assert_eq!(leftovers.stdout, "", "no result of a replaced task is left");
     }

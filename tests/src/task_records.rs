@@ -3,14 +3,14 @@
 
 use crate::daemon::Daemon;
 use crate::exec::script;
-use crate::fixture::{Fixture, Ran, finished};
+use crate::fixture::{Fixture, RunResult, run_to_end};
 use crate::proc::with_mark;
 use crate::wait::{LONG, SOON, until_true};
 
-fn run(fixture: &Fixture, master: &str, text: &str) -> Ran {
+fn run(fixture: &Fixture, master: &str, text: &str) -> RunResult {
     let mut command = script(fixture, text);
     command.env("MASTER", master);
-    finished(command, SOON)
+    run_to_end(command, SOON)
 }
 
 #[test]
@@ -58,7 +58,7 @@ fn killed_local_run_repeats_at_most_one_task_per_slot() {
     let with_task = |text: &str| {
         let task = "task=\"echo . >> $PWD/ran/{}; echo {}; echo {} > {}.out\"
             set -- run -q -j 4 --joblog log --output {}.out -a list";
-        finished(script(&fixture, &format!("{task}\n{text}")), LONG).ended_with(0)
+        run_to_end(script(&fixture, &format!("{task}\n{text}")), LONG).ended_with(0)
     };
     with_task(
         "mkdir ran; seq 600 > list

@@ -17,7 +17,7 @@ fn a_rule_runs_again_after_its_input_is_replaced_by_an_older_file() {
     fixture.write("a", "one");
     assert_eq!(make(&fixture), "one");
     fixture.write("a", "two");
-    set_time(
+    set_mtime(
         &fixture,
         "a",
         SystemTime::UNIX_EPOCH + Duration::from_secs(1_000),
@@ -57,12 +57,12 @@ fn a_rule_runs_again_after_a_change_deep_in_its_directory() {
     fixture.write("Makeflow", "b: d\n\tcat d/e/a > b\n");
     fixture.write("d/e/a", "one");
     assert_eq!(make(&fixture), "one");
-    assert_is_complete(&fixture);
+    assert_up_to_date(&fixture);
     let output_mtime =
         fs::metadata(fixture.work().join("b")).and_then(|metadata| metadata.modified());
     let output_mtime = output_mtime.expect("the output exists");
     fixture.write("d/e/a", "two");
-    set_time(&fixture, "d/e/a", output_mtime + Duration::from_secs(1));
+    set_mtime(&fixture, "d/e/a", output_mtime + Duration::from_secs(1));
     assert_eq!(make(&fixture), "two");
 }
 
@@ -85,18 +85,18 @@ fn a_workflow_stays_complete_when_times_are_cut_to_seconds() {
     let fixture = Fixture::new();
     fixture.write("Makeflow", "b: a\n\tcat a > b\n");
     fixture.write("a", "one");
-    set_time(
+    set_mtime(
         &fixture,
         "a",
         SystemTime::UNIX_EPOCH + Duration::from_millis(1_500),
     );
     make(&fixture);
-    set_time(
+    set_mtime(
         &fixture,
         "a",
         SystemTime::UNIX_EPOCH + Duration::from_secs(1),
     );
-    assert_is_complete(&fixture);
+    assert_up_to_date(&fixture);
 }
 
 #[test]
@@ -105,9 +105,9 @@ fn a_rule_runs_again_after_a_file_of_its_directory_is_replaced_by_an_older_one()
     fixture.write("Makeflow", "b: d\n\tcat d/a > b; touch d/cache\n");
     fixture.write("d/a", "one");
     assert_eq!(make(&fixture), "one");
-    assert_is_complete(&fixture);
+    assert_up_to_date(&fixture);
     fixture.write("d/a", "two");
-    set_time(
+    set_mtime(
         &fixture,
         "d/a",
         SystemTime::UNIX_EPOCH + Duration::from_secs(1_000),
@@ -121,13 +121,13 @@ fn source_directory_may_hold_outputs_and_future_timestamps() {
     fixture.write("Makeflow", "b d/out: d\n\tcat d/*.in > b; touch d/out\n");
     fixture.write("d/1.in", "one");
     fixture.write("d/2.in", "two");
-    set_time(
+    set_mtime(
         &fixture,
         "d/1.in",
         SystemTime::UNIX_EPOCH + Duration::from_secs(YEAR_2200_SECONDS),
     );
     assert_eq!(make(&fixture), "onetwo");
-    assert_is_complete(&fixture);
+    assert_up_to_date(&fixture);
     fs::remove_file(fixture.work().join("d/2.in")).expect("the path exists");
     assert_eq!(make(&fixture), "one");
 }
@@ -363,7 +363,7 @@ fn tables_are_computed_again_after_their_data_have_changed() {
         assert_eq!(fixture.read("cells"), format!("1 1 {}\n", 3 * value));
         // Backdate the files, so that the next change is newer even with coarse timestamps.
         for name in ["x", "add", "pairs", "cells"] {
-            set_time(&fixture, name, earlier);
+            set_mtime(&fixture, name, earlier);
         }
     }
     assert_eq!(fixture.read("cells.outdated"), "1 1 3\n");
@@ -375,12 +375,12 @@ fn make(fixture: &Fixture) -> String {
     fixture.read("b")
 }
 
-fn assert_is_complete(fixture: &Fixture) {
+fn assert_up_to_date(fixture: &Fixture) {
     let result = fixture.run("makeflow", LONG).ended_with(0);
     assert!(result.stderr.contains("nothing left to do"), "{result:?}");
 }
 
-fn set_time(fixture: &Fixture, name: &str, time: SystemTime) {
+fn set_mtime(fixture: &Fixture, name: &str, time: SystemTime) {
     let file = File::open(fixture.work().join(name)).expect("the file exists");
     file.set_modified(time).expect("the file is ours");
 }

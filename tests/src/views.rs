@@ -64,17 +64,17 @@ fn start(hosts: &Hosts) -> Federation<'_> {
 fn submit_gated(owner: &Host<'_>, options: &str) {
     let home = owner.home.display();
     fs::create_dir_all(owner.home.join("running")).unwrap();
-    let mark = format!("{home}/running/$MUSTER_TASK_ID");
+    let marker = format!("{home}/running/$MUSTER_TASK_ID");
     let script = format!(
-        "touch {mark}; echo begun {{}}; until [ -e {home}/go ]; do sleep 0.1; done; rm {mark}"
+        "touch {marker}; echo begun {{}}; until [ -e {home}/go ]; do sleep 0.1; done; rm {marker}"
     );
     owner.output(format!("submit --project p {options} -- {}", sh(&script)));
 }
 
 fn running_task_ids(owner: &Host<'_>) -> BTreeSet<u64> {
-    let marks = fs::read_dir(owner.home.join("running")).unwrap().flatten();
-    marks
-        .map(|mark| mark.file_name().to_str().unwrap().parse().unwrap())
+    let markers = fs::read_dir(owner.home.join("running")).unwrap().flatten();
+    markers
+        .map(|marker| marker.file_name().to_str().unwrap().parse().unwrap())
         .collect()
 }
 

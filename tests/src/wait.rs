@@ -20,7 +20,7 @@ pub fn until<T>(description: &str, limit: Duration, mut poll: impl FnMut() -> Op
             clock.now() < deadline,
             "{description}: not within {limit:?}"
         );
-        pass(POLL_INTERVAL);
+        sleep_for(POLL_INTERVAL);
     }
 }
 
@@ -33,7 +33,7 @@ pub fn until_true(description: &str, limit: Duration, mut condition: impl FnMut(
 }
 
 /// Sleeps for `time`. Use this only to time faults, never to wait for a condition.
-pub fn pass(time: Duration) {
+pub fn sleep_for(time: Duration) {
     std::thread::sleep(time);
 }
 

@@ -9,13 +9,13 @@ use std::fs;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::daemon::Daemon;
-use crate::fixture::{Fixture, Ran, Running};
+use crate::fixture::{Fixture, RunResult, Running};
 use crate::wait::{LONG, SOON, until_true};
 
 #[test]
 fn numbers_that_name_no_task_are_an_error_and_ranges_skip_them() {
     let fixture = Fixture::new();
-    let _daemons = start(&fixture);
+    let _daemons = start_project(&fixture);
     run(&fixture, "submit --after all --wait true", 0);
     for line in ["wait 2", "wait 1 9", "wait 5-9", "wait @none", "retry 9"] {
         assert!(run(&fixture, line, 2).stderr.contains("MU0311"), "{line}");
@@ -35,10 +35,10 @@ fn numbers_that_name_no_task_are_an_error_and_ranges_skip_them() {
 #[test]
 fn a_failure_is_reported_and_retried_without_the_event_log() {
     let fixture = Fixture::new();
-    let (mut master, _worker) = start(&fixture);
+    let (mut master, _worker) = start_project(&fixture);
     fixture.write("job", "exit 3");
     run(&fixture, "submit --wait sh job", 1);
-    assert!(master.leave().success());
+    assert!(master.stop().success());
     // Replace the event log with one that does not mention the task.
     let log = master.state_dir().join("events.jsonl");
     fs::write(log, "{\"event\":\"later\",\"lsn\":1000}\n").expect("the event log is overwritten");
@@ -57,7 +57,7 @@ fn a_failure_is_reported_and_retried_without_the_event_log() {
 #[test]
 fn a_failure_collected_by_a_killed_wait_fails_the_next_wait() {
     let fixture = Fixture::new();
-    let (mut master, _worker) = start(&fixture);
+    let (mut master, _worker) = start_project(&fixture);
     run(&fixture, "submit false", 0);
     // This task keeps the first wait running, because no worker has the feature `late` yet.
     run(&fixture, "submit --feature late true", 0);
@@ -79,7 +79,7 @@ fn a_failure_collected_by_a_killed_wait_fails_the_next_wait() {
 #[test]
 fn people_wait_for_the_tasks_of_others_and_take_only_their_own_results() {
     let fixture = Fixture::new();
-    let (mut master, _worker) = start(&fixture);
+    let (mut master, _worker) = start_project(&fixture);
     let (address, keys) = (master.address(), fixture.path("carol"));
     let invite = format!("key invite --address {address} --role submitter --name carol");
     fixture.write("token", run(&fixture, &invite, 0).stdout);
@@ -128,7 +128,7 @@ fn people_wait_for_the_tasks_of_others_and_take_only_their_own_results() {
 #[test]
 fn outputs_go_to_the_directory_of_their_submit_unless_the_wait_names_one() {
     let fixture = Fixture::new();
-    let _daemons = start(&fixture);
+    let _daemons = start_project(&fixture);
     run(
         &fixture,
         "submit --output-dir one --output r 'echo 1 > r'",
@@ -154,7 +154,7 @@ fn outputs_go_to_the_directory_of_their_submit_unless_the_wait_names_one() {
 #[test]
 fn a_task_that_the_master_runs_again_keeps_its_output_directory() {
     let fixture = Fixture::new();
-    let _daemons = start(&fixture);
+    let _daemons = start_project(&fixture);
     fixture.write(
         "job",
         format!("cp {} r", fixture.work().join("late").display()),
@@ -197,7 +197,7 @@ fn a_submit_beyond_the_limit_of_open_tasks_queues_nothing() {
 #[test]
 fn a_later_wait_warns_of_a_pattern_that_has_matched_nothing() {
     let fixture = Fixture::new();
-    let _daemons = start(&fixture);
+    let _daemons = start_project(&fixture);
     run(
         &fixture,
         "submit --output '*.dat' --output '*.none' 'test {} = a || touch {}.dat' ::: a b",
@@ -234,7 +234,7 @@ fn run_reports_a_result_collected_by_another_wait() {
 #[test]
 fn last_is_the_same_by_project_name_and_by_address() {
     let fixture = Fixture::new();
-    let (mut master, _worker) = start(&fixture);
+    let (mut master, _worker) = start_project(&fixture);
     run(&fixture, "submit true", 0);
     run(
         &fixture,
@@ -253,7 +253,7 @@ fn last_is_the_same_by_project_name_and_by_address() {
 #[test]
 fn equal_failures_are_reported_once_with_their_count_and_numbers() {
     let fixture = Fixture::new();
-    let _daemons = start(&fixture);
+    let _daemons = start_project(&fixture);
     let tasks = "--array 1-30 'echo {}; echo no licence >&2; exit 3'";
     run(&fixture, &format!("submit {tasks}"), 0);
 
@@ -275,7 +275,7 @@ fn equal_failures_are_reported_once_with_their_count_and_numbers() {
 #[test]
 fn the_status_leaves_out_failures_that_a_retry_has_repeated() {
     let fixture = Fixture::new();
-    let _daemons = start(&fixture);
+    let _daemons = start_project(&fixture);
     fixture.write("step.sh", "echo bad header >&2; false");
     run(&fixture, "submit --wait sh step.sh ::: 1 2 3", 1);
     fixture.write("step.sh", "[ $1 != 3 ] || { echo disk quota >&2; false; }");
@@ -294,7 +294,7 @@ fn the_status_leaves_out_failures_that_a_retry_has_repeated() {
 #[test]
 fn unsaved_output_fails_every_wait() {
     let fixture = Fixture::new();
-    let _daemons = start(&fixture);
+    let _daemons = start_project(&fixture);
     fixture.write("file", "");
     run(
         &fixture,
@@ -307,7 +307,7 @@ fn unsaved_output_fails_every_wait() {
 #[test]
 fn a_retry_keeps_an_input_that_is_gone_and_runs_a_dependent_task_once() {
     let fixture = Fixture::new();
-    let _daemons = start(&fixture);
+    let _daemons = start_project(&fixture);
     let ready = fixture.work().join("ready");
     fixture.write("data", "12345");
     run(
@@ -340,17 +340,17 @@ fn a_wait_keeps_its_timeout_when_the_master_is_gone() {
     until_true("the wait has its first result", SOON, || {
         fixture.work().join("o0").exists()
     });
-    master.leave();
+    master.stop();
     waiting.finish(SOON).ended_with(4);
 }
 
-fn start(fixture: &Fixture) -> (Daemon<'_>, Daemon<'_>) {
+fn start_project(fixture: &Fixture) -> (Daemon<'_>, Daemon<'_>) {
     let mut master = Daemon::master(fixture, "p");
     let worker = Daemon::worker(fixture, "w", &master.address(), 2);
     (master, worker)
 }
 
-fn run(fixture: &Fixture, line: &str, code: i32) -> Ran {
+fn run(fixture: &Fixture, line: &str, code: i32) -> RunResult {
     fixture.run(line, LONG).ended_with(code)
 }
 
@@ -380,7 +380,7 @@ fn wait_prints_failures_last_and_status_explains_a_stopped_project() {
         $MUSTER master --project lab --listen 127.0.0.1:0 2> /dev/null &
         until $MUSTER status > /dev/null 2>&1; do sleep 0.05; done
         kill $!; wait; $MUSTER status";
-    let result = crate::fixture::finished(crate::exec::script(&fixture, text), SOON);
+    let result = crate::fixture::run_to_end(crate::exec::script(&fixture, text), SOON);
     assert!(
         result
             .stderr
@@ -392,7 +392,7 @@ fn wait_prints_failures_last_and_status_explains_a_stopped_project() {
 #[test]
 fn submits_of_several_directories_get_their_own_outputs() {
     let fixture = Fixture::new();
-    let _daemons = start(&fixture);
+    let _daemons = start_project(&fixture);
     let run_in = |dir: &str, line: &str| {
         fixture.write(&format!("{dir}/notes"), "");
         let mut command = fixture.muster(line);

@@ -8,27 +8,27 @@ use std::thread;
 
 /// The reply to one request.
 #[derive(Clone, Debug)]
-pub enum Page {
+pub enum Reply {
     /// Sends the contents, or the requested range.
     Whole(Arc<Vec<u8>>),
     /// Sends the contents up to the offset, and then closes the connection.
     Cut(Arc<Vec<u8>>, usize),
     /// Sends the contents, but pauses at the offset until the test reaches the barrier.
-    Halted(Arc<Vec<u8>>, usize, Arc<Barrier>),
+    Paused(Arc<Vec<u8>>, usize, Arc<Barrier>),
     /// `404 Not Found`.
     Missing,
 }
 
 /// A server that answers each request with the next `Page` of a fixed list.
-pub struct Web {
+pub struct WebServer {
     address: String,
     /// The start offset of each request so far.
-    asked: Arc<Mutex<Vec<usize>>>,
+    request_offsets: Arc<Mutex<Vec<usize>>>,
 }
 
-impl Web {
+impl WebServer {
     /// Starts the server on a background thread.
-    pub fn serve(pages: Vec<Page>) -> Web {
+    pub fn serve(replies: Vec<Reply>) -> WebServer {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = listener
             .local_addr()
@@ -37,14 +37,14 @@ impl Web {
         let offsets = Arc::<Mutex<Vec<usize>>>::default();
         let log = Arc::clone(&offsets);
         thread::spawn(move || {
-            for page in pages {
+            for reply in replies {
                 let (stream, _) = listener.accept().expect("a connection");
-                answer(stream, &page, &log);
+                answer(stream, &reply, &log);
             }
         });
-        Web {
+        WebServer {
             address,
-            asked: offsets,
+            request_offsets: offsets,
         }
     }
 
@@ -55,36 +55,39 @@ impl Web {
 
     /// Returns the start offset of each request so far.
     pub fn asked(&self) -> Vec<usize> {
-        self.asked.lock().expect("no thread panics").clone()
+        self.request_offsets
+            .lock()
+            .expect("no thread panics")
+            .clone()
     }
 }
 
-fn answer(mut stream: TcpStream, page: &Page, log: &Mutex<Vec<usize>>) {
+fn answer(mut stream: TcpStream, reply: &Reply, log: &Mutex<Vec<usize>>) {
     let reader = BufReader::new(stream.try_clone().expect("a descriptor"));
-    let mut from = 0;
+    let mut start_offset = 0;
     for line in reader.lines().map_while(Result::ok) {
         if let Some(range) = line.to_lowercase().strip_prefix("range: bytes=") {
-            from = range.trim_end_matches('-').parse().expect("an open range");
+            start_offset = range.trim_end_matches('-').parse().expect("an open range");
         }
         if line.is_empty() {
             break;
         }
     }
-    log.lock().expect("no thread panics").push(from);
-    let (contents, end) = match page {
-        Page::Whole(contents) => (contents, contents.len()),
-        Page::Cut(contents, end) | Page::Halted(contents, end, _) => (contents, *end),
-        Page::Missing => {
+    log.lock().expect("no thread panics").push(start_offset);
+    let (contents, end) = match reply {
+        Reply::Whole(contents) => (contents, contents.len()),
+        Reply::Cut(contents, end) | Reply::Paused(contents, end, _) => (contents, *end),
+        Reply::Missing => {
             let head = "HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\nConnection: close\r\n\r\n";
             stream.write_all(head.as_bytes()).ok();
             return;
         }
     };
-    let (total, remaining) = (contents.len(), contents.len() - from);
-    let status = match from {
+    let (total, remaining) = (contents.len(), contents.len() - start_offset);
+    let status = match start_offset {
         0 => "200 OK".to_owned(),
         _ => format!(
-            "206 Partial Content\r\nContent-Range: bytes {from}-{}/{total}",
+            "206 Partial Content\r\nContent-Range: bytes {start_offset}-{}/{total}",
             total - 1
         ),
     };
@@ -92,8 +95,8 @@ fn answer(mut stream: TcpStream, page: &Page, log: &Mutex<Vec<usize>>) {
         format!("HTTP/1.1 {status}\r\nContent-Length: {remaining}\r\nConnection: close\r\n\r\n");
     // Ignore write errors, because the client may close the connection early.
     let sent = stream.write_all(head.as_bytes());
-    let sent = sent.and_then(|()| stream.write_all(&contents[from..end]));
-    if let (Ok(()), Page::Halted(.., gate)) = (sent, page) {
+    let sent = sent.and_then(|()| stream.write_all(&contents[start_offset..end]));
+    if let (Ok(()), Reply::Paused(.., gate)) = (sent, reply) {
         gate.wait();
         stream.write_all(&contents[end..]).ok();
     }

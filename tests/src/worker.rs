@@ -73,7 +73,7 @@ fn terminal_and_batch_signals_stop_a_worker_gracefully() {
     for signal in [Signal::HUP, Signal::USR1, Signal::USR2, Signal::XCPU] {
         let result = fixture.run("submit --project p --wait -- true", SOON);
         result.ended_with(0);
-        let status = worker.leave_by(signal);
+        let status = worker.stop_with(signal);
         assert!(status.success(), "{signal:?}: {status}");
         worker.start();
     }
@@ -210,8 +210,8 @@ fn memory_limit_kills_only_the_offending_task() {
     );
     let neighbours = Running::start(fixture.muster(line));
     // `tail` holds 300 MB in memory. The task is killed at 50 MiB, and its retry at 100 MiB.
-    let large = "head -c 300000000 /dev/zero | tail -c 300000000 | (read x; sleep 2000)";
-    let line = format!("run --master {address} --memory 50M -- {}", sh(large));
+    let memory_hog = "head -c 300000000 /dev/zero | tail -c 300000000 | (read x; sleep 2000)";
+    let line = format!("run --master {address} --memory 50M -- {}", sh(memory_hog));
     let ended = fixture.run(line, LONG);
     assert_eq!(ended.code, Some(1), "{ended:?}");
     assert!(ended.stderr.contains("100 MiB"), "{ended:?}");

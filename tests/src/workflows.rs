@@ -9,7 +9,7 @@ use crate::daemon::Daemon;
 use crate::fixture::{Fixture, Running};
 use crate::wait::{LONG, SOON, until};
 
-fn script(fixture: &Fixture, name: &str, text: &str) {
+fn write_script(fixture: &Fixture, name: &str, text: &str) {
     use std::os::unix::fs::PermissionsExt as _;
     fixture.write(name, format!("#!/bin/sh\n{text}\n"));
     let path = fixture.work().join(name);
@@ -138,7 +138,7 @@ fn allpairs_and_wavefront_match_locally_and_on_workers() {
             .map(|member| format!("m{member}\n"))
             .collect::<String>(),
     );
-    script(&fixture, "times", "echo $(($(cat $1) * $(cat $2)))");
+    write_script(&fixture, "times", "echo $(($(cat $1) * $(cat $2)))");
     fixture
         .run("allpairs -o here.csv set set ./times", SOON)
         .ended_with(0);
@@ -149,7 +149,7 @@ fn allpairs_and_wavefront_match_locally_and_on_workers() {
     let borders = (0..=6).map(|index| format!("{index} 0 1\n0 {index} 1\n"));
     fixture.write("borders", borders.collect::<String>());
     // Each cell is the sum of two neighbours, whose values are in the files `$3` and `$4`.
-    script(&fixture, "sum", "echo $(($(cat $3) + $(cat $4)))");
+    write_script(&fixture, "sum", "echo $(($(cat $3) + $(cat $4)))");
     fixture
         .run("wavefront ./sum 6 6 borders here", SOON)
         .ended_with(0);
@@ -172,7 +172,7 @@ fn allpairs_resumes_after_an_interruption() {
     for member in ["a", "b", "c", "d"] {
         fixture.write(member, member);
     }
-    script(&fixture, "slow", "echo $1 $2 >> runs; sleep 0.1; echo 1");
+    write_script(&fixture, "slow", "echo $1 $2 >> runs; sleep 0.1; echo 1");
     let mut running =
         Running::start(fixture.muster("allpairs -x 1 -y 1 -j 1 -O out set set ./slow"));
     until("some pairs are compared", SOON, || {
@@ -207,7 +207,7 @@ fn links_provide_the_original_command_names() {
                 .into_iter()
                 .filter_map(|(name, value)| Some((name, value?))),
         );
-        crate::fixture::finished(command, SOON)
+        crate::fixture::run_to_end(command, SOON)
     };
     fixture.write("reads.fa", ">a\nACGTACGT\n>b\nTTTT\n");
     let packed = run("sand_compress_reads", &["reads.fa", "reads.cfa"]).ended_with(0);

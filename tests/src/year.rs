@@ -17,9 +17,9 @@ struct Schedule {
     /// The days that the clock jumps to. On each of these days, new workers run tasks.
     days: Vec<u64>,
     /// The day on which the federation's signing key is replaced.
-    rotation: u64,
+    rotation_day: u64,
     /// The day on which a submitter's key is revoked.
-    revocation: u64,
+    revocation_day: u64,
     /// The days on which the host with the signing key goes down and comes back.
     outage: (u64, u64),
 }
@@ -36,40 +36,40 @@ fn p7_a_federation_works_through_a_rotation_a_revocation_and_two_weeks_without_i
         days.sort_unstable();
         Schedule {
             days,
-            rotation: 100,
-            revocation: 300,
+            rotation_day: 100,
+            revocation_day: 300,
             outage: (200, 214),
         }
     } else {
         Schedule {
             days: vec![0, 16, 31, 45, 60],
-            rotation: 16,
-            revocation: 60,
+            rotation_day: 16,
+            revocation_day: 60,
             outage: (31, 45),
         }
     };
-    let has_users = is_year && rustix::process::geteuid().is_root();
-    if has_users {
+    let has_separate_users = is_year && rustix::process::geteuid().is_root();
+    if has_separate_users {
         hosts.open_to_other_users();
     }
-    println!("each host has its own home, and its own user: {has_users}");
-    let mut federation = Federation::start(&hosts, has_users);
+    println!("each host has its own home, and its own user: {has_separate_users}");
+    let mut federation = Federation::start(&hosts, has_separate_users);
 
     for &day in &schedule.days {
         hosts.set_day(day);
         // The host with the signing key goes down after the tasks of day `outage.0`, and returns
         // after those of day `outage.1`. It runs the project `genome`, so only `fold` works
         // meanwhile.
-        let is_down = schedule.outage.0 < day && day <= schedule.outage.1;
-        if day == schedule.rotation {
+        let is_key_host_down = schedule.outage.0 < day && day <= schedule.outage.1;
+        if day == schedule.rotation_day {
             federation.rotate();
         }
-        if day == schedule.revocation {
+        if day == schedule.revocation_day {
             federation.revoke();
         }
         federation.run_at_new_workers(
             day,
-            if is_down {
+            if is_key_host_down {
                 &["fold"]
             } else {
                 &["fold", "genome"]
@@ -78,7 +78,7 @@ fn p7_a_federation_works_through_a_rotation_a_revocation_and_two_weeks_without_i
         if day == schedule.outage.1 {
             federation.key_master.start();
         }
-        if !is_down || day == schedule.outage.1 {
+        if !is_key_host_down || day == schedule.outage.1 {
             federation.await_renewals();
         }
         if day == schedule.outage.0 {
@@ -96,14 +96,14 @@ struct Federation<'a> {
     /// Two submitters. The second is revoked during the test.
     people: Vec<Host<'a>>,
     /// The workers that have returned results.
-    workers: BTreeSet<String>,
+    used_workers: BTreeSet<String>,
     _daemons: Vec<Process<'a>>,
 }
 
 impl<'a> Federation<'a> {
-    fn start(hosts: &'a Hosts, has_users: bool) -> Federation<'a> {
+    fn start(hosts: &'a Hosts, has_separate_users: bool) -> Federation<'a> {
         let mut uids = FIRST_UID..;
-        let mut host = |name: &str| hosts.host_of(name, uids.next().filter(|_| has_users));
+        let mut host = |name: &str| hosts.host_of(name, uids.next().filter(|_| has_separate_users));
         let mut owner = host("owner");
         let mut key_master = owner.start("genome", "master --project genome");
         let mut daemons: Vec<Process<'a>> = Vec::new();
@@ -146,7 +146,7 @@ impl<'a> Federation<'a> {
             key_master,
             campuses,
             people: people.into(),
-            workers: BTreeSet::new(),
+            used_workers: BTreeSet::new(),
             _daemons: daemons,
         }
     }
@@ -186,7 +186,8 @@ impl<'a> Federation<'a> {
             assert_eq!(outcome["stdout"], format!("{product}\n"), "day {day}");
             assert_eq!(outcome["site"], site, "day {day}");
             assert!(
-                self.workers.insert(format!("{site} {}", outcome["worker"])),
+                self.used_workers
+                    .insert(format!("{site} {}", outcome["worker"])),
                 "day {day}: not a new worker: {outcome}"
             );
         }

@@ -37,10 +37,10 @@ pub(crate) struct Forwarding {
     received_count: u64,
 }
 
-/// A request to forward to the leader. It must be answered by `until`.
+/// A request to forward to the leader. It must be answered by `deadline`.
 pub(crate) struct ForwardedRequest {
     pub id: RequestId,
-    pub until: Time,
+    pub deadline: Time,
     pub requester: Peer,
     pub operation: CatalogOperation,
 }
@@ -64,13 +64,13 @@ impl CatalogReplica {
         self.fail_orphaned_forwards(out);
         let leader = NodeId(self.raft_node.raft.leader_id);
         self.requests.remove(request.id);
-        (self.requests).insert(request.id, request.until, RequestStage::Proposed);
+        (self.requests).insert(request.id, request.deadline, RequestStage::Proposed);
         self.forwarding.leader = Some(leader);
         self.forwarding.sent.insert(request.id);
         let body = MessageBody::Forward {
             number: self.wire_request_number(request.id),
             requester: request.requester,
-            timeout: request.until.since(now),
+            timeout: request.deadline.since(now),
             operation: Box::new(request.operation),
         };
         out.push(self.send_now(leader, body));

@@ -220,13 +220,13 @@ pub struct CatalogReplica {
     /// The last record passed to the journal.
     lsn: Lsn,
     /// The last durable record.
-    durable: Lsn,
+    durable_lsn: Lsn,
     /// The last journal record at the time this replica became leader. The leader sends no messages
     /// until this record, and therefore its own vote, is durable.
     leader_gate: Lsn,
     /// Batches of the Raft library's output (`Ready`) whose journal records are not yet durable.
     unsynced_readies: VecDeque<UnsyncedReady>,
-    links: BTreeSet<NodeId>,
+    linked_replicas: BTreeSet<NodeId>,
     /// The last measured round trip to each replica.
     round_trips: BTreeMap<NodeId, Span>,
     requests: Requests,
@@ -255,7 +255,7 @@ pub struct CatalogReplica {
     last_contact: Time,
     next_tick: Time,
     /// Bytes of entries passed to the library in this tick.
-    stepped_bytes: usize,
+    entry_bytes_this_tick: usize,
     /// The last directory revision that was reported to clients that watch for changes.
     notified_revision: Revision,
     /// The term in which this replica is the leader, or 0.
@@ -278,8 +278,8 @@ impl CatalogReplica {
         let mut replay = replay.into_iter();
         let first = replay.next();
         let is_new = first.is_none();
-        let creation = first.unwrap_or_else(|| creation_record(&config));
-        let CatalogRecord::Created(id, founder) = &creation else {
+        let first_record = first.unwrap_or_else(|| creation_record(&config));
+        let CatalogRecord::Created(id, founder) = &first_record else {
             return Err(InvalidJournal);
         };
         let id = *id;
@@ -305,7 +305,7 @@ impl CatalogReplica {
             RawNode::new(&raft_config(id, applied.0), log, &logger).map_err(|_| InvalidJournal)?;
         let mut catalog = Self {
             id,
-            first_record: creation,
+            first_record,
             peer: config.peer,
             seed: config.seed,
             process_run: config.process_run,
@@ -317,10 +317,10 @@ impl CatalogReplica {
             applied_index_and_term: applied,
             is_journal_new: is_new,
             lsn: config.last_lsn,
-            durable: config.last_lsn,
+            durable_lsn: config.last_lsn,
             leader_gate: Lsn(0),
             unsynced_readies: VecDeque::new(),
-            links: BTreeSet::new(),
+            linked_replicas: BTreeSet::new(),
             round_trips: BTreeMap::new(),
             requests: Requests::default(),
             forwarding: Forwarding::default(),
@@ -336,7 +336,7 @@ impl CatalogReplica {
             outgoing_snapshots: BTreeMap::new(),
             last_contact: now,
             next_tick: now,
-            stepped_bytes: 0,
+            entry_bytes_this_tick: 0,
             leading_term: 0,
             needs_tick: true,
             is_halted: false,
@@ -423,7 +423,7 @@ impl Machine for CatalogReplica {
                 node,
                 round_trip,
                 takes_forwarded,
-            } if self.links.contains(&node) => {
+            } if self.linked_replicas.contains(&node) => {
                 self.round_trips.insert(node, round_trip);
                 self.forwarding
                     .accepting_replicas
@@ -438,7 +438,7 @@ impl Machine for CatalogReplica {
             ReplicaInput::Rewritten { lsn } => {
                 self.on_records_durable(self.lsn);
                 self.lsn = self.lsn.max(lsn);
-                self.durable = self.lsn;
+                self.durable_lsn = self.lsn;
             }
             ReplicaInput::Request(request) => self.handle_request(now, request, out),
             ReplicaInput::CancelRequest { request } => self.requests.cancel(request),
@@ -469,7 +469,7 @@ impl Machine for CatalogReplica {
         self.directory.check();
         self.requests.check();
         assert!(
-            self.durable <= self.lsn,
+            self.durable_lsn <= self.lsn,
             "the durable LSN is not past the last record"
         );
         let hard_state = self.raft_node.store().hard_state();

@@ -23,8 +23,8 @@ pub(crate) struct Log {
     snapshot: Snapshot,
     /// The index (`.0`) and term (`.1`) of the last discarded entry. The index never exceeds the
     /// snapshot's index.
-    last_discarded: (u64, u64),
-    /// The entries after `last_discarded`, without gaps.
+    discarded_index_and_term: (u64, u64),
+    /// The entries after `discarded_index_and_term`, without gaps.
     entries: VecDeque<RaftEntry>,
     /// The total size of the data in `entries`.
     bytes: usize,
@@ -49,7 +49,7 @@ impl Log {
                 .iter()
                 .zip(first.index..)
                 .all(|(entry, index)| entry.index == index);
-            if first.index <= self.last_discarded.0
+            if first.index <= self.discarded_index_and_term.0
                 || first.index > self.last_index() + 1
                 || !is_contiguous
             {
@@ -76,7 +76,7 @@ impl Log {
 
     pub(crate) fn install_snapshot(&mut self, snapshot: Snapshot) {
         self.hard_state.commit = self.hard_state.commit.max(snapshot.index);
-        self.last_discarded = (snapshot.index, snapshot.term);
+        self.discarded_index_and_term = (snapshot.index, snapshot.term);
         self.snapshot = snapshot;
         self.entries.clear();
         self.bytes = 0;
@@ -85,7 +85,7 @@ impl Log {
     /// Appends entries, replacing any existing entries at or after the first new index.
     pub(crate) fn append(&mut self, entries: impl IntoIterator<Item = RaftEntry>) {
         for entry in entries {
-            let offset = (entry.index - self.last_discarded.0 - 1) as usize;
+            let offset = (entry.index - self.discarded_index_and_term.0 - 1) as usize;
             self.entries
                 .drain(offset..)
                 .for_each(|old| self.bytes -= old.data.len());
@@ -94,17 +94,17 @@ impl Log {
         }
     }
 
-    /// Stores a snapshot of an applied state, and keeps at most `tail` entries before it for followers that are
+    /// Stores a snapshot of an applied state, and keeps at most `keep_count` entries before it for followers that are
     /// slightly behind.
-    pub(crate) fn compact(&mut self, snapshot: Snapshot, tail: u64) {
-        let discard_through = snapshot.index.saturating_sub(tail);
-        if discard_through > self.last_discarded.0 {
-            let discard_count = (discard_through - self.last_discarded.0) as usize;
+    pub(crate) fn compact(&mut self, snapshot: Snapshot, keep_count: u64) {
+        let discard_through = snapshot.index.saturating_sub(keep_count);
+        if discard_through > self.discarded_index_and_term.0 {
+            let discard_count = (discard_through - self.discarded_index_and_term.0) as usize;
             let term = self.entries[discard_count - 1].term;
             self.entries
                 .drain(..discard_count)
                 .for_each(|old| self.bytes -= old.data.len());
-            self.last_discarded = (discard_through, term);
+            self.discarded_index_and_term = (discard_through, term);
         }
         self.snapshot = snapshot;
     }
@@ -120,7 +120,7 @@ impl Log {
 
     /// Returns the entries after the snapshot.
     pub(crate) fn entries(&self) -> impl Iterator<Item = Entry> {
-        let skip_count = (self.snapshot.index - self.last_discarded.0) as usize;
+        let skip_count = (self.snapshot.index - self.discarded_index_and_term.0) as usize;
         self.entries
             .iter()
             .skip(skip_count)
@@ -129,7 +129,7 @@ impl Log {
     }
 
     pub(crate) fn last_index(&self) -> u64 {
-        self.last_discarded.0 + self.entries.len() as u64
+        self.discarded_index_and_term.0 + self.entries.len() as u64
     }
 }
 
@@ -154,14 +154,14 @@ impl Storage for Log {
         max_size: impl Into<Option<u64>>,
         _: GetEntriesContext,
     ) -> Result<Vec<RaftEntry>> {
-        if low <= self.last_discarded.0 {
+        if low <= self.discarded_index_and_term.0 {
             return Err(Error::Store(StorageError::Compacted));
         }
         if high > self.last_index() + 1 {
             return Err(Error::Store(StorageError::Unavailable));
         }
-        let range =
-            (low - self.last_discarded.0 - 1) as usize..(high - self.last_discarded.0 - 1) as usize;
+        let range = (low - self.discarded_index_and_term.0 - 1) as usize
+            ..(high - self.discarded_index_and_term.0 - 1) as usize;
         let max_bytes = max_size.into().unwrap_or(u64::MAX);
         let (mut bytes, mut batch) = (0, Vec::new());
         for entry in self.entries.range(range) {
@@ -175,10 +175,10 @@ impl Storage for Log {
     }
 
     fn term(&self, index: u64) -> Result<u64> {
-        if index == self.last_discarded.0 {
-            return Ok(self.last_discarded.1);
+        if index == self.discarded_index_and_term.0 {
+            return Ok(self.discarded_index_and_term.1);
         }
-        let Some(offset) = index.checked_sub(self.last_discarded.0 + 1) else {
+        let Some(offset) = index.checked_sub(self.discarded_index_and_term.0 + 1) else {
             return Err(Error::Store(StorageError::Compacted));
         };
         let entry = self.entries.get(offset as usize);
@@ -188,7 +188,7 @@ impl Storage for Log {
     }
 
     fn first_index(&self) -> Result<u64> {
-        Ok(self.last_discarded.0 + 1)
+        Ok(self.discarded_index_and_term.0 + 1)
     }
 
     fn last_index(&self) -> Result<u64> {

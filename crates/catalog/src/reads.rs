@@ -19,7 +19,7 @@ use crate::{CatalogReplica, ReplicaOutput, RequestId};
 pub(crate) struct PendingReads {
     waiting: Vec<RequestId>,
     /// Unconfirmed rounds, oldest first.
-    rounds: VecDeque<ReadRound>,
+    unconfirmed: VecDeque<ReadRound>,
     /// The reads of each confirmed round, with the log index that must be applied before answering
     /// them.
     confirmed: Vec<(u64, Vec<RequestId>)>,
@@ -45,10 +45,14 @@ impl CatalogReplica {
     pub(crate) fn confirm_reads(&mut self, now: Time) {
         // Allow three round trips, because a follower asks the leader, which then asks a majority.
         let retry_delay = READ_RETRY.max(Span(3 * self.round_trip().0));
-        while let Some(round) = self.reads.rounds.front()
+        while let Some(round) = self.reads.unconfirmed.front()
             && now.since(round.started_at) >= retry_delay
         {
-            let requests = self.reads.rounds.pop_front().map(|round| round.requests);
+            let requests = self
+                .reads
+                .unconfirmed
+                .pop_front()
+                .map(|round| round.requests);
             self.reads.waiting.extend(requests.into_iter().flatten());
         }
         let requests = &self.requests;
@@ -60,15 +64,15 @@ impl CatalogReplica {
             // The Raft library drops reads until the leader has committed an entry in its term.
             self.raft_node.raft.commit_to_current_term()
         } else {
-            self.links.contains(&leader)
+            self.linked_replicas.contains(&leader)
         };
         if self.reads.waiting.is_empty() || !can_confirm {
             return;
         }
         self.reads.last_round += 1;
         let number = self.reads.last_round;
-        self.raft_node.read_index(self.read_context(number));
-        self.reads.rounds.push_back(ReadRound {
+        self.raft_node.read_index(self.round_id(number));
+        self.reads.unconfirmed.push_back(ReadRound {
             number,
             started_at: now,
             requests: std::mem::take(&mut self.reads.waiting),
@@ -77,7 +81,7 @@ impl CatalogReplica {
 
     /// Returns the id of a read round. The id is unique across replicas and restarts, because it
     /// includes the node id and `process_run`, a random number chosen at startup.
-    fn read_context(&self, number: u64) -> Vec<u8> {
+    fn round_id(&self, number: u64) -> Vec<u8> {
         [self.id.0, self.process_run, number]
             .iter()
             .flat_map(|part| part.to_le_bytes())
@@ -86,11 +90,11 @@ impl CatalogReplica {
 
     pub(crate) fn reads_confirmed(&mut self, now: Time, states: Vec<ReadState>) {
         for state in states {
-            let rounds = &self.reads.rounds;
+            let rounds = &self.reads.unconfirmed;
             let matches_context =
-                |round: &ReadRound| self.read_context(round.number) == state.request_ctx;
+                |round: &ReadRound| self.round_id(round.number) == state.request_ctx;
             if let Some(position) = rounds.iter().position(matches_context)
-                && let Some(round) = self.reads.rounds.remove(position)
+                && let Some(round) = self.reads.unconfirmed.remove(position)
             {
                 self.reads.confirmed.push((state.index, round.requests));
                 self.last_contact = now;

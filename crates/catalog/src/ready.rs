@@ -34,7 +34,7 @@ pub(crate) struct UnsyncedReady {
 
 impl CatalogReplica {
     pub(crate) fn process_ready(&mut self, now: Time, out: &mut Vec<ReplicaOutput>) {
-        self.stepped_bytes = 0;
+        self.entry_bytes_this_tick = 0;
         while !self.is_halted && self.raft_node.has_ready() {
             let mut ready = self.raft_node.ready();
             let is_leader = self.is_leader();
@@ -49,7 +49,7 @@ impl CatalogReplica {
             let committed = ready.take_committed_entries();
             self.raft_node.advance_append_async(ready);
             // If the state needed no new record, it may be durable already.
-            self.on_records_durable(self.durable);
+            self.on_records_durable(self.durable_lsn);
             self.send_messages(now, is_leader, messages, out);
             self.reads_confirmed(now, reads);
             for entry in committed {
@@ -103,10 +103,10 @@ impl CatalogReplica {
     /// Tells the Raft library which `Ready` states are durable, now that the journal is synced up
     /// to `lsn`.
     pub(crate) fn on_records_durable(&mut self, lsn: Lsn) {
-        self.durable = self.durable.max(lsn.min(self.lsn));
+        self.durable_lsn = self.durable_lsn.max(lsn.min(self.lsn));
         let (mut last_ready_number, mut snapshot_index) = (None, 0);
         while let Some(unsynced) = self.unsynced_readies.front()
-            && unsynced.lsn <= self.durable
+            && unsynced.lsn <= self.durable_lsn
         {
             last_ready_number = Some(unsynced.number);
             snapshot_index = snapshot_index.max(unsynced.snapshot_index);
@@ -132,7 +132,7 @@ impl CatalogReplica {
                 .mut_store()
                 .install_snapshot(snapshot.clone());
         }
-        let index = snapshot.as_ref().map_or(0, |snapshot| snapshot.index);
+        let snapshot_index = snapshot.as_ref().map_or(0, |snapshot| snapshot.index);
         let has_log_data = snapshot.is_some() || !entries.is_empty();
         let log = self.raft_node.mut_store();
         log.append(entries.iter().cloned());
@@ -156,7 +156,7 @@ impl CatalogReplica {
             number: ready.number(),
             lsn: self.lsn,
             has_log_data,
-            snapshot_index: index,
+            snapshot_index,
         });
     }
 
@@ -209,14 +209,14 @@ impl CatalogReplica {
         } else {
             self.lsn
         };
-        let gate = if lsn > self.durable {
+        let gate = if lsn > self.durable_lsn {
             Gate::Durable(lsn)
         } else {
             Gate::Now
         };
         for raft_message in messages {
             let node = NodeId(raft_message.to);
-            if !self.links.contains(&node) {
+            if !self.linked_replicas.contains(&node) {
                 // Drop the message, because there is no link. The Raft library detects lost
                 // messages itself, except for snapshots. Make a snapshot time out immediately, so
                 // that its loss is reported.
@@ -301,7 +301,7 @@ impl CatalogReplica {
     fn find_divergence(&self, proposal: &Proposal) -> Option<HaltReason> {
         let CatalogCommand::CheckHash {
             index,
-            hash: leader,
+            hash: leader_hash,
         } = proposal.command
         else {
             return None;
@@ -311,10 +311,10 @@ impl CatalogReplica {
             .iter()
             .find(|(hashed_index, _)| *hashed_index == index)?;
         let is_from_catalog = proposal.requester.role == Role::Catalog && proposal.id.is_none();
-        (is_from_catalog && local_hash != leader).then_some(HaltReason::Diverged {
+        (is_from_catalog && local_hash != leader_hash).then_some(HaltReason::Diverged {
             index,
             own: local_hash,
-            leader,
+            leader: leader_hash,
         })
     }
 

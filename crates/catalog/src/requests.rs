@@ -26,7 +26,7 @@ pub(crate) struct Requests {
     by_id: BTreeMap<RequestId, (Time, RequestStage)>,
     deadlines: BTreeSet<(Time, RequestId)>,
     /// Commands that are not proposed yet, in order.
-    commands: Vec<RequestId>,
+    waiting_commands: Vec<RequestId>,
     /// Maps the log index of each proposed command to its term and to the client request, if any.
     proposed: BTreeMap<u64, (u64, Option<RequestId>)>,
     watches: BTreeSet<RequestId>,
@@ -45,16 +45,16 @@ pub(crate) enum RequestStage {
 }
 
 impl Requests {
-    pub(crate) fn insert(&mut self, id: RequestId, until: Time, stage: RequestStage) {
+    pub(crate) fn insert(&mut self, id: RequestId, deadline: Time, stage: RequestStage) {
         match &stage {
-            RequestStage::Waiting(_) => self.commands.push(id),
+            RequestStage::Waiting(_) => self.waiting_commands.push(id),
             RequestStage::Watching(..) => {
                 self.watches.insert(id);
             }
             RequestStage::Proposed | RequestStage::Reading(_) => {}
         }
-        self.deadlines.insert((until, id));
-        self.by_id.insert(id, (until, stage));
+        self.deadlines.insert((deadline, id));
+        self.by_id.insert(id, (deadline, stage));
     }
 
     pub(crate) fn can_accept(&self, id: RequestId) -> bool {
@@ -67,8 +67,8 @@ impl Requests {
 
     /// Removes a request that is answered or cancelled.
     pub(crate) fn remove(&mut self, id: RequestId) -> Option<RequestStage> {
-        let (until, stage) = self.by_id.remove(&id)?;
-        self.deadlines.remove(&(until, id));
+        let (deadline, stage) = self.by_id.remove(&id)?;
+        self.deadlines.remove(&(deadline, id));
         self.watches.remove(&id);
         Some(stage)
     }
@@ -113,22 +113,23 @@ impl Requests {
             self.deadlines.len(),
             "every request has one deadline"
         );
-        let deadlines_match = self
-            .deadlines
-            .iter()
-            .all(|(at, id)| self.by_id.get(id).is_some_and(|(until, _)| until == at));
+        let deadlines_match = self.deadlines.iter().all(|(at, id)| {
+            self.by_id
+                .get(id)
+                .is_some_and(|(deadline, _)| deadline == at)
+        });
         assert!(deadlines_match, "every deadline belongs to a request");
     }
 
     /// Rebuilds a command that is not proposed yet as a request to forward to the leader.
     fn waiting_command(&self, id: RequestId) -> Option<ForwardedRequest> {
-        let (until, RequestStage::Waiting(bytes)) = self.by_id.get(&id)? else {
+        let (deadline, RequestStage::Waiting(bytes)) = self.by_id.get(&id)? else {
             return None;
         };
         let proposal = decode_proposal(bytes)?;
         Some(ForwardedRequest {
             id,
-            until: *until,
+            deadline: *deadline,
             requester: proposal.requester,
             operation: CatalogOperation::Command(proposal.id, proposal.command),
         })
@@ -138,7 +139,7 @@ impl Requests {
     /// proposed.
     fn take_batch(&mut self) -> Vec<(RequestId, Vec<u8>)> {
         let (mut batch, mut bytes, mut taken_count) = (Vec::new(), 0, 0);
-        for id in &self.commands {
+        for id in &self.waiting_commands {
             if bytes > APPEND_BYTES_MAX / 2 {
                 break;
             }
@@ -151,7 +152,7 @@ impl Requests {
                 *stage = RequestStage::Proposed;
             }
         }
-        self.commands.drain(..taken_count);
+        self.waiting_commands.drain(..taken_count);
         batch
     }
 }
@@ -186,7 +187,7 @@ impl CatalogReplica {
         // Respond after 7/8 of the client's timeout at the latest, so that the response arrives in
         // time.
         let timeout = timeout.0.min(ASK_WAIT_MAX.0);
-        let until = now + Span(timeout - timeout / 8);
+        let deadline = now + Span(timeout - timeout / 8);
         match operation {
             // Forward without validating, because a follower's state may be stale.
             CatalogOperation::Command(..) | CatalogOperation::ChangeMembership(_)
@@ -197,7 +198,7 @@ impl CatalogReplica {
                     now,
                     ForwardedRequest {
                         id,
-                        until,
+                        deadline,
                         requester,
                         operation,
                     },
@@ -206,7 +207,7 @@ impl CatalogReplica {
             }
             CatalogOperation::Command(id, command) => self.handle_command(
                 request,
-                until,
+                deadline,
                 Proposal {
                     requester,
                     id,
@@ -215,12 +216,12 @@ impl CatalogReplica {
                 out,
             ),
             CatalogOperation::Query(query, freshness) => {
-                self.handle_query(now, request, until, query, freshness, out)
+                self.handle_query(now, request, deadline, query, freshness, out)
             }
             CatalogOperation::Watch(since, filter) => {
                 if filter.is_within() {
                     self.requests
-                        .insert(request, until, RequestStage::Watching(since, filter));
+                        .insert(request, deadline, RequestStage::Watching(since, filter));
                     self.notify_watch(request, out);
                 } else {
                     out.push(refusal(request, Refusal::Malformed));
@@ -229,7 +230,7 @@ impl CatalogReplica {
             CatalogOperation::ChangeMembership(change)
                 if self.may_change_membership(&requester, &change) =>
             {
-                self.change_membership(request, until, change, out);
+                self.change_membership(request, deadline, change, out);
             }
             CatalogOperation::ChangeMembership(_) => {
                 out.push(refusal(request, Refusal::NotAllowed))
@@ -241,7 +242,7 @@ impl CatalogReplica {
     fn handle_command(
         &mut self,
         request: RequestId,
-        until: Time,
+        deadline: Time,
         proposal: Proposal,
         out: &mut Vec<ReplicaOutput>,
     ) {
@@ -266,7 +267,7 @@ impl CatalogReplica {
         }
         self.requests.insert(
             request,
-            until,
+            deadline,
             RequestStage::Waiting(encode_proposal(&proposal)),
         );
     }
@@ -275,7 +276,7 @@ impl CatalogReplica {
         &mut self,
         now: Time,
         request: RequestId,
-        until: Time,
+        deadline: Time,
         query: Query,
         freshness: Freshness,
         out: &mut Vec<ReplicaOutput>,
@@ -290,7 +291,7 @@ impl CatalogReplica {
             }
             (Freshness::Linearizable, Query::Get(_) | Query::List { .. }) => {
                 self.requests
-                    .insert(request, until, RequestStage::Reading(query));
+                    .insert(request, deadline, RequestStage::Reading(query));
                 self.reads.add(request);
             }
         }
@@ -313,9 +314,9 @@ impl CatalogReplica {
     /// leader or redirects the clients to it.
     pub(crate) fn propose_waiting(&mut self, now: Time, out: &mut Vec<ReplicaOutput>) {
         if self.is_leader() {
-            let own_commands = std::mem::take(&mut self.internal_commands);
+            let internal_commands = std::mem::take(&mut self.internal_commands);
             let mut batch: Vec<(Option<RequestId>, Vec<u8>)> = Vec::new();
-            for (request, command) in own_commands {
+            for (request, command) in internal_commands {
                 let (requester, id) = (self.peer.clone(), None);
                 batch.push((
                     request,
@@ -326,7 +327,7 @@ impl CatalogReplica {
                     }),
                 ));
             }
-            while !batch.is_empty() || !self.requests.commands.is_empty() {
+            while !batch.is_empty() || !self.requests.waiting_commands.is_empty() {
                 let client_commands = self.requests.take_batch();
                 batch.extend(
                     client_commands
@@ -339,7 +340,7 @@ impl CatalogReplica {
         }
         self.internal_commands.clear();
         if let Some(hint) = self.leader_hint() {
-            for request in std::mem::take(&mut self.requests.commands) {
+            for request in std::mem::take(&mut self.requests.waiting_commands) {
                 if let Some(waiting) = self
                     .requests
                     .waiting_command(request)

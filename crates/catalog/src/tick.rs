@@ -87,7 +87,7 @@ impl CatalogReplica {
         let timed_out = self
             .outgoing_snapshots
             .iter()
-            .filter(|(_, until)| **until <= now);
+            .filter(|(_, deadline)| **deadline <= now);
         for node in timed_out.map(|(node, _)| *node).collect::<Vec<_>>() {
             self.outgoing_snapshots.remove(&node);
             self.raft_node
@@ -115,12 +115,12 @@ impl CatalogReplica {
         if is_wrong_identity || node == self.id || node.0 == 0 {
             return out.push(ReplicaOutput::Close { node });
         }
-        self.links.insert(node);
+        self.linked_replicas.insert(node);
         self.needs_tick = true;
     }
 
     pub(crate) fn replica_link_lost(&mut self, node: NodeId) {
-        self.links.remove(&node);
+        self.linked_replicas.remove(&node);
         self.forwarding.accepting_replicas.remove(&node);
         // Report the loss, or the Raft library would wait for responses forever.
         self.raft_node.report_unreachable(node.0);
@@ -213,14 +213,15 @@ impl CatalogReplica {
 
     fn step_message(&mut self, now: Time, message: Message, out: &mut Vec<ReplicaOutput>) {
         if let MessageBody::Append { entries, .. } = &message.body {
-            self.stepped_bytes += entries.iter().map(|entry| entry.data.len()).sum::<usize>();
+            self.entry_bytes_this_tick +=
+                entries.iter().map(|entry| entry.data.len()).sum::<usize>();
         }
         if let Some(raft_message) = convert::message_to_raft(message) {
             // Ignore errors, which only mean a late response from a former member.
             let _ = self.raft_node.step(raft_message);
         }
         // Flush early, so that the accumulated entries still fit in one journal record.
-        if self.stepped_bytes > 4 * APPEND_BYTES_MAX {
+        if self.entry_bytes_this_tick > 4 * APPEND_BYTES_MAX {
             self.process_ready(now, out);
         }
     }

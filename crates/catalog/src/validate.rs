@@ -72,17 +72,17 @@ fn is_valid_body(message: &Message, replica: &ValidationContext) -> bool {
             hint_term,
             commit,
         } => {
-            let counts = [*index, *hint, *hint_term, *commit];
+            let numbers = [*index, *hint, *hint_term, *commit];
             // Drop a rejection of an entry that the follower has already acknowledged. It is
             // outdated, and could move the follower's next index before its matched index.
-            counts.iter().all(|count| *count <= TERM_OR_INDEX_MAX) && *index > replica.matched
+            numbers.iter().all(|number| *number <= TERM_OR_INDEX_MAX) && *index > replica.matched
         }
         // Bound the commit index, because the library panics if it is past the end of the log.
         MessageBody::Heartbeat { commit, context } => {
-            *commit <= replica.last_index && context.len() <= CONTEXT_BYTES
+            *commit <= replica.last_index && context.len() <= READ_ID_BYTES
         }
         MessageBody::HeartbeatResponse { commit, context } => {
-            *commit <= TERM_OR_INDEX_MAX && context.len() <= CONTEXT_BYTES
+            *commit <= TERM_OR_INDEX_MAX && context.len() <= READ_ID_BYTES
         }
         MessageBody::RequestVote {
             index,
@@ -94,7 +94,7 @@ fn is_valid_body(message: &Message, replica: &ValidationContext) -> bool {
             is_valid_position(*index, *log_term)
                 && [*commit, *commit_term]
                     .iter()
-                    .all(|count| *count <= TERM_OR_INDEX_MAX)
+                    .all(|number| *number <= TERM_OR_INDEX_MAX)
         }
         // Drop votes while the log is unsynced, because an unsolicited vote could elect this
         // replica, and the library panics if a new leader's log is not durable.
@@ -104,14 +104,14 @@ fn is_valid_body(message: &Message, replica: &ValidationContext) -> bool {
         MessageBody::ReadIndex { context } => {
             replica.is_leader
                 && replica.pending_reads < READS_MAX
-                && is_context_of(context, message.from)
+                && is_read_id_of(context, message.from)
         }
         // Forwarding messages never go to the Raft library.
         MessageBody::Forward { .. } | MessageBody::ForwardResponse { .. } => false,
         MessageBody::ReadIndexResponse { context, index } => {
             message.from == replica.leader
                 && *index <= TERM_OR_INDEX_MAX
-                && is_context_of(context, replica.id)
+                && is_read_id_of(context, replica.id)
         }
     }
 }
@@ -186,8 +186,8 @@ pub(crate) fn is_valid_membership(membership: &Membership, id: NodeId) -> bool {
 }
 
 /// Returns whether `context` is the id of a read that `node` started.
-fn is_context_of(context: &[u8], node: NodeId) -> bool {
-    context.len() == CONTEXT_BYTES && context.starts_with(&node.0.to_le_bytes())
+fn is_read_id_of(context: &[u8], node: NodeId) -> bool {
+    context.len() == READ_ID_BYTES && context.starts_with(&node.0.to_le_bytes())
 }
 
 /// The largest accepted term or index. Real values never get near it, and the sum of two does not
@@ -195,7 +195,7 @@ fn is_context_of(context: &[u8], node: NodeId) -> bool {
 pub(crate) const TERM_OR_INDEX_MAX: u64 = 1 << 60;
 /// The length of a read id, which the Raft library calls a context. It consists of three `u64`
 /// values: the node id, a random number chosen at startup, and a counter.
-pub(crate) const CONTEXT_BYTES: usize = 24;
+pub(crate) const READ_ID_BYTES: usize = 24;
 /// The maximum number of follower read requests pending at a leader. Each request covers all reads
 /// that the follower received in one tick.
 const READS_MAX: usize = 1_024;

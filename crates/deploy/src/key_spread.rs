@@ -73,10 +73,10 @@ impl KeyDistribution {
                 .find_catalog(authority, &credentials, location)
                 .await;
         }
-        let mut has_all_projects = false;
+        let mut has_catalog_list = false;
         if let Some(replicas) = replicas {
             let mut targets = list_registered_daemons(replicas, &credentials).await;
-            has_all_projects = !targets.is_empty();
+            has_catalog_list = !targets.is_empty();
             targets.retain(|(name, _)| {
                 !distribution
                     .reached
@@ -114,7 +114,7 @@ impl KeyDistribution {
         hosts.retain(|host| {
             host.peer.role == Role::Master
                 && authority.has_confirmed(host)
-                && (!has_all_projects || has_unconfirmed_master(host))
+                && (!has_catalog_list || has_unconfirmed_master(host))
         });
         distribution.unreached_master_hosts = hosts.into_iter().map(|host| host.peer).collect();
         Ok(distribution)
@@ -181,9 +181,9 @@ impl KeyDistribution {
         drop(sender);
         while let Some(answer) = answers.recv().await {
             match answer {
-                Ok(((peer, host), address)) => {
+                Ok(((peer, host_key), address)) => {
                     self.reached.insert(peer, address);
-                    self.reached_host_keys.extend(host);
+                    self.reached_host_keys.extend(host_key);
                 }
                 Err((name, address)) => {
                     if let Some(address) = address {

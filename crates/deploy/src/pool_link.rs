@@ -26,7 +26,7 @@ impl ParentLink for ClientLink {
     ) -> Result<SiteAnswer, CommandError> {
         let client = match self.0.take() {
             Some(client) => client,
-            None => connect(parent.near_address(), parent.role, &parent.keys).await?,
+            None => connect(parent.local_address(), parent.role, &parent.keys).await?,
         };
         client.report_pools(pools).await?;
         // Query the workers first and the demand second. Otherwise a task that starts between the

@@ -37,21 +37,21 @@ impl Site {
         })
     }
 
-    pub fn pools(&self) -> PathBuf {
+    pub fn pools_dir(&self) -> PathBuf {
         pools_of(&self.state_dir)
     }
 
     /// Locks the site's pools. Returns `None` if another process, usually the running foreman,
     /// holds the lock.
     pub fn lock(&self) -> Option<DirLock> {
-        DirLock::acquire(&self.pools()).ok()
+        DirLock::acquire(&self.pools_dir()).ok()
     }
 
     /// Describes the foreman, which is the parent of the pools' workers. With this description, a
     /// command can submit and cancel jobs itself.
     pub fn parent(&self) -> Result<PoolParent, CommandError> {
         Ok(PoolParent {
-            pools: self.pools(),
+            pools: self.pools_dir(),
             site: self.name.clone(),
             role: Role::Foreman,
             keys: SiteKeys::find(&self.name).map_or_else(dirs::keys, |site| Ok(site.dir()))?,
@@ -137,7 +137,7 @@ pub fn remove_pools(site: &Site, pools: &[PoolDir]) -> Result<Vec<String>, Comma
             desired: Desired::Removed,
             ..dir.definition()?
         };
-        dir.define(&definition)?;
+        dir.save_definition(&definition)?;
         names.push(definition.name);
     }
     pools
@@ -153,7 +153,7 @@ pub fn wait_for_removal(site: &Site, dir: &PoolDir) -> Result<(), CommandError> 
         Waiting::for_event("the pool's jobs to end; the foreman continues if you interrupt this");
     while dir.exists() {
         match site.lock() {
-            None => thread::sleep(INTERVAL),
+            None => thread::sleep(POLL_INTERVAL),
             Some(_lock) => finish_removal(&site.parent()?, dir)?,
         }
     }
@@ -203,4 +203,4 @@ impl Diagnostic for PoolError {
 }
 
 /// How often to poll a pool's state.
-pub const INTERVAL: Duration = Duration::from_millis(200);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -87,7 +87,7 @@ impl Manager {
     ) -> Result<Launch, CommandError> {
         // Save first, because cron or systemd may start the service at any moment.
         definition.save()?;
-        end_process(previous)?;
+        stop_process(previous)?;
         self.install(definition)
     }
 
@@ -103,7 +103,10 @@ impl Manager {
 
 /// Installs or restarts a service so that it matches `desired`, and returns its address once it is
 /// ready. Rolls the change back if the service does not become ready.
-pub fn converge(manager: Manager, desired: &ServiceDefinition) -> Result<String, CommandError> {
+pub fn ensure_running(
+    manager: Manager,
+    desired: &ServiceDefinition,
+) -> Result<String, CommandError> {
     let _waiting = Waiting::for_event(&format!(
         "{} to start; its log is {}",
         desired.name(),
@@ -172,7 +175,7 @@ pub fn find_here(name: &str) -> Result<Option<ServiceDefinition>, CommandError> 
     let Ok(service) = definition::open(name, None) else {
         return Ok(None);
     };
-    if let ServiceLocation::Elsewhere(host) = service.whereabouts()? {
+    if let ServiceLocation::Elsewhere(host) = service.location()? {
         let name = name.to_owned();
         return Err(OtherHost { name, host }.into());
     }
@@ -184,14 +187,14 @@ pub fn remove(definition: &ServiceDefinition) -> Result<(), CommandError> {
     systemd::remove(definition)?;
     cron::remove(definition)?;
     definition.disable()?;
-    end_process(definition)?;
+    stop_process(definition)?;
     definition.delete()?;
     Ok(())
 }
 
 /// Stops the process of a service, if it runs on this host.
-pub fn end_process(definition: &ServiceDefinition) -> Result<(), CommandError> {
-    if let ServiceLocation::Process(pid) = definition.whereabouts()? {
+pub fn stop_process(definition: &ServiceDefinition) -> Result<(), CommandError> {
+    if let ServiceLocation::Process(pid) = definition.location()? {
         // Errors are ignored, because the process may have exited already.
         let send = |signal| {
             i32::try_from(pid)
@@ -200,10 +203,10 @@ pub fn end_process(definition: &ServiceDefinition) -> Result<(), CommandError> {
                 .map(|pid| kill_process(pid, signal))
         };
         send(Signal::TERM);
-        if !definition.wait_for_end(pid)? {
+        if !definition.wait_for_exit(pid)? {
             // SIGKILL is safe, because daemons lose no data in a crash.
             send(Signal::KILL);
-            definition.wait_for_end(pid)?;
+            definition.wait_for_exit(pid)?;
         }
     }
     Ok(())

@@ -222,19 +222,19 @@ pub fn register_hidden(path: &Path) {
     }
     // Prefix links with the host name, and prune only this host's dangling links. Hosts may share a
     // home directory but cannot see each other's local disks.
-    let host = format!("{}-", muster_node::daemon::host_name());
+    let host_prefix = format!("{}-", muster_node::daemon::host_name());
     for link in fs::read_dir(&links).into_iter().flatten().flatten() {
         if link
             .file_name()
             .as_encoded_bytes()
-            .starts_with(host.as_bytes())
+            .starts_with(host_prefix.as_bytes())
             && !link.path().exists()
         {
             fs::remove_file(link.path()).ok();
         }
     }
     let hash = blake3::hash(dir.as_os_str().as_encoded_bytes()).to_hex();
-    symlink(&dir, links.join(format!("{host}{}", &hash[..16]))).ok();
+    symlink(&dir, links.join(format!("{host_prefix}{}", &hash[..16]))).ok();
 }
 
 /// Returns the directory in which workers started over ssh keep their keys. Several hosts may share

@@ -112,7 +112,7 @@ pub fn remove(service: &ServiceDefinition) -> Result<(), CommandError> {
 /// Restarts this host's tunnels to sites if they are down or run an older program.
 pub fn start_all(manager: Manager) -> Result<(), CommandError> {
     for (_, service) in site_tunnels() {
-        if matches!(service.whereabouts()?, ServiceLocation::Elsewhere(_)) {
+        if matches!(service.location()?, ServiceLocation::Elsewhere(_)) {
             continue;
         }
         let (desired, state) = (
@@ -154,7 +154,7 @@ pub fn notes() -> Vec<NoteKind> {
     let note = |(site, service): (String, ServiceDefinition)| {
         let state = TunnelState::of(&service);
         let needs_login = state.needs_login();
-        let is_stopped = service.whereabouts().ok()? == ServiceLocation::Stopped;
+        let is_stopped = service.location().ok()? == ServiceLocation::Stopped;
         let reason = if is_stopped {
             "its service does not run; `muster up` starts it".to_owned()
         } else {
@@ -175,11 +175,11 @@ fn restart(
     state: &TunnelState,
 ) -> Result<(), CommandError> {
     if let Some(existing) = services::find_here(desired.name())? {
-        services::end_process(&existing)?;
+        services::stop_process(&existing)?;
         TunnelState::of(&existing).cancel_forward(&Ssh::shared(host_of(&existing))?);
     }
     state.save(desired)?;
-    services::converge(manager, desired).map(drop)
+    services::ensure_running(manager, desired).map(drop)
 }
 
 fn host_of(service: &ServiceDefinition) -> &str {

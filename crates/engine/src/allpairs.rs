@@ -92,7 +92,7 @@ pub fn run(options: &AllPairsOptions, reporter: &dyn Reporter) -> Result<ExitCod
         .iter()
         .map(PathBuf::as_path)
         .chain(comparison.program());
-    let used_members = Vec::from_iter(
+    let previous_inputs = Vec::from_iter(
         sets.files_with_results(&previous_results)
             .into_iter()
             .chain(shared_files.clone()),
@@ -101,7 +101,7 @@ pub fn run(options: &AllPairsOptions, reporter: &dyn Reporter) -> Result<ExitCod
     // Discard the previous results if a file from which they were computed has changed.
     results.restart_if_outdated(
         &mut previous_results,
-        &used_members,
+        &previous_inputs,
         &Vec::from_iter(members.chain(shared_files)),
         reporter,
     )?;
@@ -182,12 +182,12 @@ fn build_matrix(sets: &Sets, text: &[u8], is_symmetric: bool) -> Matrix {
     }
     // In a symmetric comparison, fill each missing cell (a, b) from its mirror (b, a). That needs
     // the index of file b in the first set, and the index of file a in the second set.
-    let [in_second, in_first] = sets.indices_in_other_set();
+    let [index_in_second, index_in_first] = sets.indices_in_other_set();
     for index in (0..cells.len()).filter(|_| is_symmetric) {
         if let (None, Some(first), Some(second)) = (
             &cells[index],
-            in_first[index % width],
-            in_second[index / width],
+            index_in_first[index % width],
+            index_in_second[index / width],
         ) {
             cells[index] = cells[first * width + second].clone();
         }
@@ -234,7 +234,7 @@ impl AllPairsRun<'_> {
             }
             match self.blocks.next()? {
                 BlockEvent::Ended(end) => done += self.handle_block_end(&end)?,
-                BlockEvent::Nothing => {}
+                BlockEvent::TimedOut => {}
                 BlockEvent::Interrupted => {
                     self.reporter.message(&format!(
                         "interrupted after {done} of {} pairs; run the same command again to \
@@ -293,7 +293,7 @@ impl AllPairsRun<'_> {
             return self.blocks.submit(number, job);
         }
         let (comparison, block) = (Arc::clone(&self.comparison), block.clone());
-        let compute = move |calls: &ChildProcesses| comparison.compute(&block, calls);
+        let compute = move |processes: &ChildProcesses| comparison.compute(&block, processes);
         self.blocks.compute(number, Box::new(compute));
         Ok(())
     }

@@ -20,7 +20,7 @@ pub use batch_workers::OPTIONS_RESOURCE;
 pub use blocks::{BlockEvent, Blocks, Compute};
 pub use calls::ChildProcesses;
 pub use local::{LocalJobs, move_path};
-pub use manager::{JobManager, ManagerPlace, write_port};
+pub use manager::{MasterQueue, WorkflowMaster, write_port};
 pub use signals::send_interrupts;
 
 /// A shell command with its files.
@@ -106,7 +106,7 @@ pub enum JobSource {
     Bytes(Arc<[u8]>),
     /// An output of another job, which has this number. Both jobs use the same sandbox name for the
     /// file. This source is only for inputs, and only if the job runs on a worker.
-    Made(u64),
+    OutputOf(u64),
 }
 
 /// An event that a workflow's main loop waits for.
@@ -116,7 +116,7 @@ pub enum WorkflowJobEvent {
     /// The process received SIGINT or SIGTERM.
     Interrupted,
     /// The connection to the master has failed permanently.
-    ManagerFailed(QueueFailed),
+    MasterFailed(QueueFailed),
 }
 
 /// Why a job has no result.

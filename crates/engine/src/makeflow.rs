@@ -184,7 +184,7 @@ fn run_pass(
     reporter: &dyn Reporter,
 ) -> Result<Option<ExitCode>, CommandError> {
     let (mut log, outputs, statuses) = resume::open_log(&options.log, makeflow, graph, &nesting)?;
-    site_files.tasks = log.take_site_tasks();
+    site_files.tasks_with_site_files = log.take_site_tasks();
     let complete = Vec::from_iter(
         statuses
             .iter()
@@ -206,9 +206,9 @@ fn run_pass(
     };
     let local = LocalJobs::new(slots, &events)?;
     let [waiting, ..] = schedule.counts();
-    let manager = match waiting {
+    let master_queue = match waiting {
         0 => None,
-        _ => options.place.open_manager(&events, reporter)?,
+        _ => options.place.open_master_queue(&events, reporter)?,
     };
     let engine = Engine {
         options,
@@ -221,14 +221,14 @@ fn run_pass(
         statuses,
         files: HostFiles::new(makeflow, &options.log),
         load: LocalLoad::new(options.local_cores, options.local_memory),
-        shared_directory: SharedDirectory::open(options, manager.is_some(), reporter),
+        shared_directory: SharedDirectory::open(options, master_queue.is_some(), reporter),
         has_batch_options: makeflow
             .rules
             .iter()
             .any(|rule| rule.variable(BATCH_OPTIONS).is_some()),
         nested_uses: nested_command::count_nested(makeflow),
-        local,
-        manager,
+        local_jobs: local,
+        master_queue,
         events: event_receiver,
         failure_counts: vec![0; makeflow.rules.len()],
         failures: Failures::default(),

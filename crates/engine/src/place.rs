@@ -15,7 +15,7 @@ use muster_proto::diagnostic::CommandError;
 use muster_proto::task::{Policy, Template};
 
 use crate::Reporter;
-use crate::jobs::{JobManager, ManagerPlace, WorkflowJobEvent, write_port};
+use crate::jobs::{MasterQueue, WorkflowJobEvent, WorkflowMaster, write_port};
 
 /// Where the jobs of a workflow run, and how many at a time.
 #[derive(Clone, Debug)]
@@ -113,11 +113,11 @@ impl Place {
     }
 
     /// Opens the queue for remote jobs. Returns `None` if all jobs run locally.
-    pub(crate) fn open_manager(
+    pub(crate) fn open_master_queue(
         &self,
         events: &Sender<WorkflowJobEvent>,
         reporter: &dyn Reporter,
-    ) -> Result<Option<JobManager>, CommandError> {
+    ) -> Result<Option<MasterQueue>, CommandError> {
         if let Some(master) = self.master() {
             let address = runtime()?.block_on(async {
                 // Test the connection first to fail early, because the queue would wait much longer
@@ -128,28 +128,28 @@ impl Place {
                 Ok::<_, CommandError>(address)
             })?;
             let name = master.project.unwrap_or_else(|| address.to_string());
-            let place = ManagerPlace::Remote {
+            let place = WorkflowMaster::Remote {
                 name,
                 catalog: master.catalog.unwrap_or_default().join(","),
             };
-            return JobManager::open(&place, dirs::keys()?, self.job_settings(), events.clone())
+            return MasterQueue::open(&place, dirs::keys()?, self.job_settings(), events.clone())
                 .map(Some);
         }
         if self.is_local() {
             return Ok(None);
         }
-        let mut manager = self.start_master(events, reporter)?;
+        let mut queue = self.start_master(events, reporter)?;
         match &self.workers {
             Workers::Local => {
-                manager.add_local_worker(u32::try_from(self.max_local).unwrap_or(1))?;
+                queue.add_local_worker(u32::try_from(self.max_local).unwrap_or(1))?;
             }
             Workers::Batch { system, options } => {
                 let workers = self.max_remote.unwrap_or(BATCH_WORKERS);
-                manager.add_batch_workers(system, workers, options.as_deref());
+                queue.add_batch_workers(system, workers, options.as_deref());
             }
             Workers::None | Workers::Project(_) | Workers::External => {}
         }
-        Ok(Some(manager))
+        Ok(Some(queue))
     }
 
     fn job_settings(&self) -> Template {
@@ -165,7 +165,7 @@ impl Place {
         &self,
         events: &Sender<WorkflowJobEvent>,
         reporter: &dyn Reporter,
-    ) -> Result<JobManager, CommandError> {
+    ) -> Result<MasterQueue, CommandError> {
         let port = match &self.listen.port_file {
             Some(_) => 0,
             None => self.listen.port,
@@ -177,7 +177,7 @@ impl Place {
                 muster_frontend::work_queue::keys_of_password(&password)?
             }
         };
-        let place = ManagerPlace::Here {
+        let place = WorkflowMaster::Embedded {
             listen: SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), port),
             project: self
                 .listen
@@ -190,15 +190,15 @@ impl Place {
                 .map(|list| catalog_addresses(Some(list)))
                 .unwrap_or_default(),
         };
-        let manager = JobManager::open(&place, keys, self.job_settings(), events.clone())?;
-        let port = manager.address().port();
+        let queue = MasterQueue::open(&place, keys, self.job_settings(), events.clone())?;
+        let port = queue.address().port();
         if let Some(file) = &self.listen.port_file {
             write_port(file, port)?;
         }
         reporter.message(&format!(
             "workers connect to port {port}: work_queue_worker HOST {port}"
         ));
-        Ok(manager)
+        Ok(queue)
     }
 }
 

@@ -91,22 +91,22 @@ impl ResultWriter {
         let fingerprints = ResultSources::read(&self.path, current_inputs).ok();
         // Ignore timestamps in the future, which would invalidate the results at every start.
         let now = UNIX_EPOCH + Duration::from_millis(wall_ms() + 1);
-        let is_newer = |source: &Path| {
-            let stat = fs::metadata(source).ok().filter(fs::Metadata::is_file);
+        let is_newer = |input: &Path| {
+            let stat = fs::metadata(input).ok().filter(fs::Metadata::is_file);
             stat.and_then(|metadata| metadata.modified().ok())
                 .is_some_and(|modified| last_written < modified && modified <= now)
         };
         // Compare recorded fingerprints where possible. Results from an earlier release or another
         // computer have none, so fall back to modification times.
-        let has_changed = |source| {
+        let has_changed = |input| {
             fingerprints
                 .as_ref()
-                .and_then(|fingerprints| fingerprints.has_changed(source))
-                .unwrap_or_else(|| is_newer(source))
+                .and_then(|fingerprints| fingerprints.has_changed(input))
+                .unwrap_or_else(|| is_newer(input))
         };
         if let Some(changed) = used_inputs
             .iter()
-            .find(|source| !previous_results.is_empty() && has_changed(source))
+            .find(|input| !previous_results.is_empty() && has_changed(input))
         {
             self.restart(changed, reporter)?;
             previous_results.clear();

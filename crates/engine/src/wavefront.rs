@@ -74,10 +74,10 @@ pub fn run(options: &WavefrontOptions, reporter: &dyn Reporter) -> Result<ExitCo
             Some(name.into())
         }
     };
-    let (mut file, mut known) = ResultWriter::open(results.as_deref())?;
+    let (mut file, mut previous_results) = ResultWriter::open(results.as_deref())?;
     let sources = [input.as_path(), &program];
-    file.restart_if_outdated(&mut known, &sources, &sources, reporter)?;
-    let table = WavefrontTable::read(input, &known, size, options.start)?;
+    file.restart_if_outdated(&mut previous_results, &sources, &sources, reporter)?;
+    let table = WavefrontTable::read(input, &previous_results, size, options.start)?;
     compute(options, reporter, program, table, Some(file))
 }
 
@@ -149,7 +149,7 @@ impl Run<'_> {
             }
             match self.blocks.next()? {
                 BlockEvent::Ended(end) => self.handle_block_end(&end)?,
-                BlockEvent::Nothing => {}
+                BlockEvent::TimedOut => {}
                 BlockEvent::Interrupted => {
                     self.reporter
                         .message("interrupted; run the same command again to resume");
@@ -225,11 +225,13 @@ impl Run<'_> {
         let (x, y) = (block.x, block.y);
         let compute: crate::jobs::Compute = match &self.table.values {
             Values::Files => {
-                Box::new(move |calls: &ChildProcesses| function.compute_file(x, y, calls))
+                Box::new(move |processes: &ChildProcesses| function.compute_file(x, y, processes))
             }
             Values::Memory(_) => {
                 let neighbours = self.table.neighbours(x, y);
-                Box::new(move |calls: &ChildProcesses| function.compute(x, y, &neighbours, calls))
+                Box::new(move |processes: &ChildProcesses| {
+                    function.compute(x, y, &neighbours, processes)
+                })
             }
         };
         self.blocks.compute(number, compute);

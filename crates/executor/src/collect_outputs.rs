@@ -135,7 +135,7 @@ pub(super) fn collect(
 ///
 /// # Errors
 /// Fails if the file is no longer the one that `expected` describes, or cannot be stored.
-pub(super) fn adopt(
+pub(super) fn move_into_store(
     store: &ContentStore,
     dir: BorrowedFd<'_>,
     name: &[u8],
@@ -542,7 +542,7 @@ impl Collector<'_> {
                 direct_dir.and_then(|destination| move_output(destination, dir, file_name, stat));
             let digest = match &direct {
                 Some(direct) => direct.digest,
-                None => adopt(self.sources.store, dir, file_name, stat)?,
+                None => move_into_store(self.sources.store, dir, file_name, stat)?,
             };
             self.name_bytes += name.as_str().len();
             self.outputs.push(ReturnedFile {

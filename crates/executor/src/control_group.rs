@@ -54,15 +54,15 @@ impl ControlGroup {
     pub fn join(slot_dir: &str) -> Self {
         let hash = blake3::hash(slot_dir.as_bytes()).to_hex();
         let name = format!("{PREFIX}{}", &hash[..12]);
-        let unified = find_v2_parent();
-        let joined = enter_slot_group(&name, "cpu", unified.as_deref());
+        let v2_parent = find_v2_parent();
+        let joined = enter_slot_group(&name, "cpu", v2_parent.as_deref());
         if let Some((group, Version::Second)) = &joined {
             // Clear the memory limit, because a previous supervisor may have left one behind.
             let _ = fs::write(group.join("memory.max"), Version::Second.unlimited());
         }
         Self {
             name,
-            v2_parent: unified,
+            v2_parent,
             cpu: joined.and_then(|(group, version)| CpuControl::open(&group, version).ok()),
             ..Self::default()
         }
@@ -94,7 +94,7 @@ impl ControlGroup {
             return false;
         };
         if control.bytes_max != bytes_max {
-            let limit = bytes_max.map(|bytes| bytes.saturating_add(RESERVED_BYTES).to_string());
+            let limit = bytes_max.map(|bytes| bytes.saturating_add(SUPERVISOR_BYTES).to_string());
             let limit = limit.unwrap_or_else(|| control.version.unlimited().to_owned());
             if write(&control.limit, &limit).is_err() {
                 return false;
@@ -113,7 +113,7 @@ impl ControlGroup {
         let control = self.memory.as_ref()?;
         let bytes_max = control.bytes_max?;
         (control.read_oom_kills() > control.kills_before)
-            .then(|| bytes_max.saturating_add(RESERVED_BYTES))
+            .then(|| bytes_max.saturating_add(SUPERVISOR_BYTES))
     }
 }
 
@@ -189,8 +189,8 @@ impl Version {
 /// parent cgroup for having children.
 pub(super) fn clean_up_groups() {
     prepare_v2_parent();
-    let unified = find_v2_parent();
-    let find = |controller| find_parent(controller, unified.as_deref());
+    let v2_parent = find_v2_parent();
+    let find = |controller| find_parent(controller, v2_parent.as_deref());
     for (parent, _) in ["memory", "cpu"].into_iter().filter_map(find) {
         let entries = fs::read_dir(parent).into_iter().flatten().flatten();
         for entry in entries.take(ENTRIES_MAX) {
@@ -255,11 +255,11 @@ pub fn limits_memory() -> bool {
 }
 
 /// Finds the parent of the slots' cgroups in a controller's hierarchy.
-fn find_parent(controller: &str, unified: Option<&Path>) -> Option<(PathBuf, Version)> {
+fn find_parent(controller: &str, v2_parent: Option<&Path>) -> Option<(PathBuf, Version)> {
     if let Some(current_group) = current_group_directory(controller) {
         return Some((current_group, Version::First));
     }
-    let parent = unified?;
+    let parent = v2_parent?;
     let controllers = fs::read_to_string(parent.join("cgroup.subtree_control")).ok()?;
     has_word(&controllers, ' ', controller).then(|| (parent.to_owned(), Version::Second))
 }
@@ -275,9 +275,9 @@ fn find_v2_parent() -> Option<PathBuf> {
 fn enter_slot_group(
     name: &str,
     controller: &str,
-    unified: Option<&Path>,
+    v2_parent: Option<&Path>,
 ) -> Option<(PathBuf, Version)> {
-    let (parent, version) = find_parent(controller, unified)?;
+    let (parent, version) = find_parent(controller, v2_parent)?;
     let group = parent.join(name);
     // Retry, because another worker may remove the cgroup while it is empty.
     let mut tries = (0..ATTEMPTS_MAX).map(|_| enter(&group));
@@ -343,7 +343,7 @@ const WORKER_GROUP: &str = "muster-worker";
 /// The maximum number of attempts to enter a cgroup.
 const ATTEMPTS_MAX: usize = 3;
 /// Added to each memory limit for the supervisor, which shares the task's cgroup.
-const RESERVED_BYTES: u64 = 8 << 20;
+const SUPERVISOR_BYTES: u64 = 8 << 20;
 /// The maximum number of directory entries that `clean_up_groups` inspects.
 const ENTRIES_MAX: usize = 10_000;
 

@@ -30,7 +30,7 @@ pub(super) struct DiskQuota {
     input_bytes_by_inode: HashMap<u64, u64>,
     next_check: Time,
     /// The highest measured disk usage in bytes.
-    pub peak: u64,
+    pub peak_bytes: u64,
 }
 
 /// Device and inode.
@@ -46,7 +46,7 @@ impl DiskQuota {
             files_max: run.files_max.saturating_add(sandbox.staged.count()),
             input_bytes_by_inode: inputs.unwrap_or_default(),
             next_check: now + CHECK_INTERVAL,
-            peak: 0,
+            peak_bytes: 0,
         }
     }
 
@@ -74,7 +74,7 @@ impl DiskQuota {
     /// Measures the sandbox. Returns an exit reason if a limit is exceeded.
     pub fn find_exceeded_limit(&mut self, sandbox: &Sandbox) -> io::Result<Option<ExitReason>> {
         let usage = self.measure(sandbox)?;
-        self.peak = self.peak.max(usage.bytes);
+        self.peak_bytes = self.peak_bytes.max(usage.bytes);
         let bytes_max = self.bytes_max.unwrap_or(u64::MAX);
         let limits = [
             (Resource::Disk, usage.bytes, bytes_max),
@@ -94,38 +94,39 @@ impl DiskQuota {
     /// counted.
     fn measure(&self, sandbox: &Sandbox) -> io::Result<DiskUsage> {
         let mut usage = DiskUsage::default();
-        let read = |fd, path| OpenDirectory::read(fd, path, self.files_max);
-        let [top, temp] = sandbox.measured_dirs()?;
-        let mut levels = vec![read(top, Some(Vec::new()))?, read(temp, None)?];
+        let read = |fd, path_with_suffix| OpenDirectory::read(fd, path_with_suffix, self.files_max);
+        let [sandbox_dir, temp_dir] = sandbox.measured_dirs()?;
+        let mut dir_stack = vec![read(sandbox_dir, Some(Vec::new()))?, read(temp_dir, None)?];
         loop {
-            let depth = levels.len();
-            let Some(level) = levels.last_mut() else {
+            let depth = dir_stack.len();
+            let Some(current) = dir_stack.last_mut() else {
                 break;
             };
             if usage.files > self.files_max {
                 break;
             }
-            let Some((name, kind)) = level.entries.pop() else {
-                levels.pop();
+            let Some((name, kind)) = current.entries.pop() else {
+                dir_stack.pop();
                 continue;
             };
             usage.files += 1;
-            let dir = level.fd.as_fd();
-            let path =
-                |suffix: &[u8]| Some([level.path.as_deref()?, name.to_bytes(), suffix].concat());
+            let dir = current.fd.as_fd();
+            let path_with_suffix =
+                |suffix: &[u8]| Some([current.path.as_deref()?, name.to_bytes(), suffix].concat());
             if kind != FileType::Directory {
                 match rustix::fs::statat(dir, &name, AtFlags::SYMLINK_NOFOLLOW) {
                     // In an overlayfs sandbox, a character device (a whiteout) marks a removed
                     // input, whose size is subtracted. This makes renames free: renaming a 1 GB
                     // input leaves a copy (+1 GB) and a whiteout (-1 GB).
                     Ok(stat) if file_type(&stat) == FileType::CharacterDevice => {
-                        usage.removed_input_bytes +=
-                            path(b"").map_or(0, |removed| sandbox.lower_bytes(&removed));
+                        usage.removed_input_bytes += path_with_suffix(b"")
+                            .map_or(0, |removed| sandbox.lower_bytes(&removed));
                     }
                     Ok(stat) => {
                         // Do not charge for an input's original size. This includes inputs that the
                         // overlay copied up when they were opened for writing.
-                        let lower_layer_bytes = || Some(sandbox.lower_bytes(&path(b"")?));
+                        let lower_layer_bytes =
+                            || Some(sandbox.lower_bytes(&path_with_suffix(b"")?));
                         let input_bytes = self
                             .input_bytes_by_inode
                             .get(&stat.st_ino)
@@ -137,11 +138,12 @@ impl DiskQuota {
                     Err(error) => return Err(error.into()),
                 }
             } else if depth < DEPTH_MAX
-                && let Ok(subdirectory) = open(dir, &name).and_then(|fd| read(fd, path(b"/")))
+                && let Ok(subdirectory) =
+                    open(dir, &name).and_then(|fd| read(fd, path_with_suffix(b"/")))
             {
                 // Directories that the task made inaccessible are skipped, because they cannot
                 // grow.
-                levels.push(subdirectory);
+                dir_stack.push(subdirectory);
             }
         }
         usage.bytes = usage.bytes.saturating_sub(usage.removed_input_bytes);

@@ -52,7 +52,7 @@ pub(super) struct Restriction {
     /// The paths that the process may access even inside a hidden directory: its slot's directory
     /// and its software.
     always_allowed: Vec<(PathBuf, Access)>,
-    directory: PathBuf,
+    working_dir: PathBuf,
 }
 
 /// What a process may do with a file or a tree.
@@ -69,7 +69,7 @@ impl Restriction {
     pub fn new(
         rules: &FileAccess,
         always_allowed: Vec<(PathBuf, Access)>,
-        directory: PathBuf,
+        working_dir: PathBuf,
     ) -> Restriction {
         let links = rules
             .state_links
@@ -114,7 +114,7 @@ impl Restriction {
             hidden,
             allowed,
             always_allowed,
-            directory,
+            working_dir,
         }
     }
 
@@ -126,7 +126,7 @@ impl Restriction {
 
     /// Returns whether the process may read its working directory.
     pub fn allows_directory(&self) -> bool {
-        self.allows(&self.directory, Access::Read)
+        self.allows(&self.working_dir, Access::Read)
     }
 
     /// Returns whether the process may inherit a file that the supervisor has opened.
@@ -156,7 +156,7 @@ impl Restriction {
             Protection::Landlock | Protection::Confined => landlock_rules::restrict(self)?,
         }
         // Enter the directory again, because `..` from the old one would bypass the new mounts.
-        std::env::set_current_dir(&self.directory)
+        std::env::set_current_dir(&self.working_dir)
     }
 }
 

@@ -215,12 +215,12 @@ impl ForkServer {
         slot: u32,
         namespace: UserNamespace,
     ) -> io::Result<SupervisorLink> {
-        let (local, remote) = socket_pair(SocketType::STREAM)?;
-        let generation = self.send_request(slot, namespace, &remote)?;
+        let (worker_end, supervisor_end) = socket_pair(SocketType::STREAM)?;
+        let generation = self.send_request(slot, namespace, &supervisor_end)?;
         // Close our copy of the supervisor's end, so that the read below sees end-of-file if the
         // fork server and the supervisor die.
-        drop(remote);
-        let mut stream = UnixStream::from(local);
+        drop(supervisor_end);
+        let mut stream = UnixStream::from(worker_end);
         let mut decoder = Decoder::default();
         let mut byte = [0];
         loop {
@@ -260,13 +260,13 @@ impl ForkServer {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Requests a supervisor that has `remote` as its end of the connection. Returns the fork
+    /// Requests a supervisor that has `supervisor_end` as its end of the connection. Returns the fork
     /// server's generation.
     fn send_request(
         &self,
         slot: u32,
         namespace: UserNamespace,
-        remote: &OwnedFd,
+        supervisor_end: &OwnedFd,
     ) -> io::Result<u32> {
         let running = self.lock_running();
         let request = StartSupervisor {
@@ -281,7 +281,7 @@ impl ForkServer {
             cache_bytes_max: self.config.cache_bytes_max,
         };
         let bytes = postcard::to_stdvec(&request).map_err(io::Error::other)?;
-        let fds = [remote.as_fd()];
+        let fds = [supervisor_end.as_fd()];
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
         let mut ancillary = SendAncillaryBuffer::new(&mut space);
         assert!(

@@ -87,7 +87,7 @@ impl Supervisor {
 }
 
 struct ForkServerLoop {
-    worker: OwnedFd,
+    worker_socket: OwnedFd,
     /// The write end of a pipe that is never written to. Supervisors detect the fork server's death
     /// when the pipe closes.
     _alive_writer: OwnedFd,
@@ -114,9 +114,9 @@ impl ForkServerLoop {
         sys::ensure_own_proc()?;
         rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
         job_membership::leave_terminal();
-        let worker = rustix::io::fcntl_dupfd_cloexec(io::stdin(), 3)?;
+        let worker_socket = rustix::io::fcntl_dupfd_cloexec(io::stdin(), 3)?;
         // SAFETY: this is the beginning of the process; nothing owns any descriptor yet.
-        unsafe { sys::close_all_except(&[worker.as_fd()])? };
+        unsafe { sys::close_all_except(&[worker_socket.as_fd()])? };
         sys::block_signals()?;
         let null = File::options().read(true).write(true).open("/dev/null")?;
         sys::redirect(StandardStream::In, null.as_fd())?;
@@ -124,7 +124,7 @@ impl ForkServerLoop {
         let (alive_reader, alive_writer) =
             rustix::pipe::pipe_with(rustix::pipe::PipeFlags::CLOEXEC)?;
         Ok(Self {
-            worker,
+            worker_socket,
             _alive_writer: alive_writer,
             alive_reader,
             supervisors: BTreeMap::new(),
@@ -137,7 +137,7 @@ impl ForkServerLoop {
 
     fn serve(mut self) -> io::Result<()> {
         loop {
-            let mut fds = vec![PollFd::new(&self.worker, PollFlags::IN)];
+            let mut fds = vec![PollFd::new(&self.worker_socket, PollFlags::IN)];
             fds.extend(
                 self.supervisors
                     .values()
@@ -168,7 +168,7 @@ impl ForkServerLoop {
                 self.kill_supervisor(slot)?;
             }
             if ready[0] {
-                match receive_request(&self.worker)? {
+                match receive_request(&self.worker_socket)? {
                     Some((request, link)) => self.start_supervisor(&request, link)?,
                     None => return self.kill_all(),
                 }
@@ -217,14 +217,15 @@ impl ForkServerLoop {
         let confinement = self.choose_confinement(request);
         // Kernels before 5.3 have no `pidfd_open`, so prepare a pipe as a fallback for detecting
         // the supervisor's exit. The supervisor holds the write end open as long as it lives.
-        let (exit, exit_pipe_writer) = rustix::pipe::pipe_with(rustix::pipe::PipeFlags::CLOEXEC)?;
+        let (exit_fd, exit_pipe_writer) =
+            rustix::pipe::pipe_with(rustix::pipe::PipeFlags::CLOEXEC)?;
         // SAFETY: this process is single-threaded, except in tests, where the only other thread is
         // waiting for this one. The child never returns.
         match unsafe { sys::fork_process(confinement) } {
             Ok(Fork::Parent(pid)) => {
-                let exit = pidfd_open(pid, PidfdFlags::empty()).unwrap_or(exit);
+                let exit_fd = pidfd_open(pid, PidfdFlags::empty()).unwrap_or(exit_fd);
                 self.supervisors
-                    .insert(request.slot, Supervisor { pid, exit_fd: exit });
+                    .insert(request.slot, Supervisor { pid, exit_fd });
             }
             Ok(Fork::Child) => self.run_supervisor(request, confinement, &link, &exit_pipe_writer),
             Err(error) => send_refusal(
@@ -326,12 +327,12 @@ fn send_refusal(mut link: &UnixStream, reason: &str) {
 }
 
 /// Receives one request; `None` if the worker has closed the socket.
-fn receive_request(worker: &OwnedFd) -> io::Result<Option<(StartSupervisor, UnixStream)>> {
+fn receive_request(worker_socket: &OwnedFd) -> io::Result<Option<(StartSupervisor, UnixStream)>> {
     let mut bytes = [0; REQUEST_BYTES_MAX];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut ancillary = RecvAncillaryBuffer::new(&mut space);
     let received = recvmsg(
-        worker,
+        worker_socket,
         &mut [IoSliceMut::new(&mut bytes)],
         &mut ancillary,
         RecvFlags::CMSG_CLOEXEC,

@@ -22,7 +22,7 @@ use super::sys::{self, StandardStream};
 /// A running function server, idle or with a call in progress.
 pub(super) struct FunctionServer {
     pid: Pid,
-    link: UnixStream,
+    socket: UnixStream,
     /// The task settings that the server was started with. A run can reuse the server only if the
     /// run has the same `shared`, `argv`, `software` and `environment`.
     shared: Arc<SharedSpec>,
@@ -34,9 +34,9 @@ pub(super) struct FunctionServer {
     call_number: u32,
     /// The unsent bytes of the last call.
     unsent: Vec<u8>,
-    /// A buffer for the answer, of which `answer_read` bytes have been received.
+    /// A buffer for the answer, of which `answer_bytes_read` bytes have been received.
     answer: [u8; ANSWER_BYTES],
-    answer_read: usize,
+    answer_bytes_read: usize,
     /// The CPU time that the server had used before the call.
     cpu_time_before: Span,
 }
@@ -79,7 +79,7 @@ impl FunctionServer {
         sys::redirect(StandardStream::In, saved_stdin.as_fd()).map_err(to_exit_reason)?;
         Ok(Self {
             pid: start_result?,
-            link: ours,
+            socket: ours,
             shared: Arc::clone(&run.shared),
             argv: run.argv.clone(),
             software: run.software.as_ref().map(|software| software.file.digest),
@@ -87,7 +87,7 @@ impl FunctionServer {
             call_number: 0,
             unsent: Vec::new(),
             answer: [0; ANSWER_BYTES],
-            answer_read: 0,
+            answer_bytes_read: 0,
             cpu_time_before: Span::ZERO,
         })
     }
@@ -111,7 +111,7 @@ impl FunctionServer {
     pub fn send_call(&mut self, argv: &Argv) {
         let text = argv.as_str().as_bytes();
         self.call_number = self.call_number.wrapping_add(1);
-        self.answer_read = 0;
+        self.answer_bytes_read = 0;
         self.cpu_time_before = sys::cpu_time(self.pid);
         // A call is a 4-byte call number, a 4-byte length, and the arguments.
         self.unsent.clear();
@@ -129,7 +129,7 @@ impl FunctionServer {
         } else {
             PollFlags::IN | PollFlags::OUT
         };
-        (self.link.as_fd(), flags)
+        (self.socket.as_fd(), flags)
     }
 
     /// Sends and receives without blocking.
@@ -145,16 +145,19 @@ impl FunctionServer {
     /// Sends the queued bytes and reads the answer. Returns whether the answer is complete.
     fn transfer(&mut self) -> io::Result<bool> {
         while !self.unsent.is_empty() {
-            match self.link.write(&self.unsent) {
+            match self.socket.write(&self.unsent) {
                 Ok(sent) => drop(self.unsent.drain(..sent)),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 Err(error) => return Err(error),
             }
         }
-        while self.answer_read < ANSWER_BYTES {
-            match self.link.read(&mut self.answer[self.answer_read..])? {
+        while self.answer_bytes_read < ANSWER_BYTES {
+            match self
+                .socket
+                .read(&mut self.answer[self.answer_bytes_read..])?
+            {
                 0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-                read => self.answer_read += read,
+                read => self.answer_bytes_read += read,
             }
         }
         Ok(true)

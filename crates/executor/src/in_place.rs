@@ -70,13 +70,16 @@ pub(super) fn lower_limits(spec: &InPlace) -> Vec<LowerLimit> {
     if rustix::process::geteuid().is_root() {
         return Vec::new();
     }
-    let lower = spec.limits.iter().filter_map(|(number, _, user_limit)| {
-        let (resource, kind) = LIMITS.get(usize::from(*number)).cloned().flatten()?;
-        let value = getrlimit(resource)
-            .maximum
-            .filter(|host_limit| host_limit < user_limit)?;
-        Some(LowerLimit { kind, value })
-    });
+    let lower = spec
+        .limits
+        .iter()
+        .filter_map(|(rlimit_number, _, user_limit)| {
+            let (resource, kind) = LIMITS.get(usize::from(*rlimit_number)).cloned().flatten()?;
+            let value = getrlimit(resource)
+                .maximum
+                .filter(|host_limit| host_limit < user_limit)?;
+            Some(LowerLimit { kind, value })
+        });
     lower.collect()
 }
 
@@ -115,7 +118,7 @@ impl OutputStamps {
         run: &RunSpec,
         reason: &ExitReason,
     ) -> Vec<MissingOutput> {
-        let applies = |output: &OutputFile| {
+        let must_exist = |output: &OutputFile| {
             output.need != OutputNeed::Optional
                 && (output.when == ReturnWhen::Always || output.when == ReturnWhen::Success)
         };
@@ -124,8 +127,8 @@ impl OutputStamps {
         }
         let outputs = run.outputs.iter().zip(&self.0);
         outputs
-            .filter(|(output, _)| applies(output))
-            .filter_map(|(output, before)| {
+            .filter(|(output, _)| must_exist(output))
+            .filter_map(|(output, stamp_before)| {
                 let reason = match read_stamp(dir, output) {
                     None if has_match(dir, output) => return None,
                     None => MissingReason::Absent,
@@ -133,7 +136,8 @@ impl OutputStamps {
                     // change its own metadata.
                     Some(_) if is_directory(dir, output) => return None,
                     current_stamp
-                        if current_stamp == *before && output.need == OutputNeed::Required =>
+                        if current_stamp == *stamp_before
+                            && output.need == OutputNeed::Required =>
                     {
                         MissingReason::Unchanged
                     }

@@ -52,11 +52,11 @@ impl<'a> InputTree<'a> {
         // Cache nothing if other tasks' outputs (`made_inputs`) are merged into the sandbox, or if
         // an archive is unpacked at the top of the sandbox (`HERE`). The field `overlay` requests
         // such a merge, and is unrelated to overlay mounts.
-        let has_overlay = run
+        let has_merged_input = run
             .made_inputs
             .iter()
             .any(|made_input| made_input.overlay.is_some());
-        if has_overlay || archives.keys().any(|name| name.as_str() == HERE) {
+        if has_merged_input || archives.keys().any(|name| name.as_str() == HERE) {
             return Vec::new();
         }
         let has_no_overlap = |name: &RelPath| {

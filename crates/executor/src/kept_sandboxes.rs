@@ -12,9 +12,9 @@ use muster_transport::clock::wall_ms;
 
 use super::message::RunSpec;
 
-/// Copies a failed attempt's working directory `work` into `dir`. Does nothing if `dir` is an empty
+/// Copies a failed attempt's working directory `work_dir` into `dir`. Does nothing if `dir` is an empty
 /// string, or if `run` has no task ID or no retention time (`keep_failed`).
-pub(super) fn keep_sandbox(dir: &str, run: &RunSpec, work: BorrowedFd<'_>) {
+pub(super) fn keep_sandbox(dir: &str, run: &RunSpec, work_dir: BorrowedFd<'_>) {
     let task = run.variables().find(|(name, _)| name == "MUSTER_TASK_ID");
     let task = task.map(|(_, task)| task);
     let (Some(retention), Some(task), false) = (run.shared.keep_failed, task, dir.is_empty())
@@ -26,7 +26,7 @@ pub(super) fn keep_sandbox(dir: &str, run: &RunSpec, work: BorrowedFd<'_>) {
     let dir = Path::new(dir);
     remove_expired(dir);
     let copy = dir.join(format!("{task}-{expires_ms}"));
-    let source = PathBuf::from(format!("/proc/self/fd/{}", work.as_raw_fd()));
+    let source = PathBuf::from(format!("/proc/self/fd/{}", work_dir.as_raw_fd()));
     if let Err(error) = copy_tree(&source, &copy).and_then(|()| save_variables(run, &copy)) {
         tracing::warn!(%error, path = %copy.display(), "the sandbox of a failed task cannot be kept");
     }
@@ -109,19 +109,19 @@ mod tests {
     #[test]
     fn finds_newest_sandbox_and_removes_expired_ones() {
         let dir = tempfile::tempdir().expect("the directory is created");
-        let later = wall_ms() + 1_000_000;
+        let future_ms = wall_ms() + 1_000_000;
         // Only `3-5` (task 3, expired in 1970) is removed. The other three directories remain.
         for name in [
             "3-5".to_owned(),
-            format!("3-{later}"),
-            format!("3-{}", later - 1),
+            format!("3-{future_ms}"),
+            format!("3-{}", future_ms - 1),
             "other".to_owned(),
         ] {
             fs::create_dir(dir.path().join(name)).expect("the directory is created");
         }
         remove_expired(dir.path());
         let found = find_kept_sandbox(dir.path(), 3);
-        assert_eq!(found, Some(dir.path().join(format!("3-{later}"))));
+        assert_eq!(found, Some(dir.path().join(format!("3-{future_ms}"))));
         assert_eq!(find_kept_sandbox(dir.path(), 4), None);
         assert_eq!(
             fs::read_dir(dir.path())

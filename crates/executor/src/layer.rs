@@ -42,7 +42,7 @@ pub(super) enum Mounts {
 /// An input in the layer: its path relative to the sandbox root, and its path in the store.
 pub(super) struct LayerFile {
     name: PathBuf,
-    object: PathBuf,
+    store_path: PathBuf,
 }
 
 /// Which kinds of input a run gets through its overlay.
@@ -65,12 +65,12 @@ pub(super) fn large_inputs<'a>(run: &'a RunSpec, trees: &[InputTree<'_>]) -> Vec
 /// Returns the large inputs to put in the layer. Returns an empty list if any of them cannot be
 /// linked, or if copying them would be faster than mounting.
 ///
-/// `levels` is the depth of the working directory below the sandbox root.
+/// `work_depth` is the depth of the working directory below the sandbox root.
 pub(super) fn choose_files(
     store: &ContentStore,
     run: &RunSpec,
     trees: &[InputTree<'_>],
-    levels: usize,
+    work_depth: usize,
 ) -> Vec<LayerFile> {
     let inputs = large_inputs(run, trees);
     if !run.allows_overlay() || trees.is_empty() && total_bytes(&inputs) < LAYER_BYTES_MIN {
@@ -80,11 +80,11 @@ pub(super) fn choose_files(
         let InputKind::File(attributes) = input.kind else {
             return None;
         };
-        let object = store
+        let store_path = store
             .apply_user_attributes(input.file.digest, attributes)
             .ok()??;
-        let name = path_from_sandbox_root(&input.name, levels)?;
-        Some(LayerFile { name, object })
+        let name = path_from_sandbox_root(&input.name, work_depth)?;
+        Some(LayerFile { name, store_path })
     });
     files
         .collect::<Option<Vec<LayerFile>>>()
@@ -92,11 +92,11 @@ pub(super) fn choose_files(
 }
 
 /// Returns an input's path relative to the sandbox root. The working directory is nested in
-/// `levels` directories named `here`, so that an input such as `../a` stays inside the sandbox. At
+/// `work_depth` directories named `here`, so that an input such as `../a` stays inside the sandbox. At
 /// depth 1, `../a` becomes `a`, and `b` becomes `here/b`.
-pub(super) fn path_from_sandbox_root(name: &RelPath, levels: usize) -> Option<PathBuf> {
+pub(super) fn path_from_sandbox_root(name: &RelPath, work_depth: usize) -> Option<PathBuf> {
     let work = OsStr::from_bytes(WORK_DIR.to_bytes());
-    let mut path: PathBuf = (0..levels).map(|_| work).collect();
+    let mut path: PathBuf = (0..work_depth).map(|_| work).collect();
     for part in name.as_bytes().split(|byte| *byte == b'/') {
         match part {
             b".." if !path.pop() => return None,
@@ -122,11 +122,17 @@ pub(super) fn mount_layer(
     for name in [LAYER_DIR, LAYER_WORK_DIR] {
         rustix::fs::mkdirat(slot, name, Mode::RWXU)?;
     }
-    let lower = open_directory(slot, LAYER_DIR)?;
-    let work = open_directory(slot, LAYER_WORK_DIR)?;
+    let layer_dir = open_directory(slot, LAYER_DIR)?;
+    let overlay_workdir = open_directory(slot, LAYER_WORK_DIR)?;
     for file in files {
-        create_parents(lower.as_fd(), &file.name)?;
-        rustix::fs::linkat(CWD, &file.object, &lower, &file.name, AtFlags::empty())?;
+        create_parents(layer_dir.as_fd(), &file.name)?;
+        rustix::fs::linkat(
+            CWD,
+            &file.store_path,
+            &layer_dir,
+            &file.name,
+            AtFlags::empty(),
+        )?;
     }
     // Without `volatile`, unmounting waits until the whole disk is synced.
     let options = match mounts {
@@ -136,12 +142,12 @@ pub(super) fn mount_layer(
     };
     let path = |fd: BorrowedFd<'_>| format!("/proc/self/fd/{}", fd.as_raw_fd());
     let lower_dirs = trees.iter().map(|tree| tree.dir.as_fd());
-    let lower_dirs = Vec::from_iter(lower_dirs.chain([lower.as_fd()]).map(path));
+    let lower_dirs = Vec::from_iter(lower_dirs.chain([layer_dir.as_fd()]).map(path));
     let options = format!(
         "lowerdir={},upperdir={},workdir={}{options}",
         lower_dirs.join(":"),
         path(sandbox_root),
-        path(work.as_fd()),
+        path(overlay_workdir.as_fd()),
     );
     let options = CString::new(options)?;
     let flags = MountFlags::NOSUID | MountFlags::NODEV;
@@ -155,12 +161,12 @@ pub(super) fn mount_layer(
     open_directory(slot, SANDBOX_DIR)
 }
 
-fn create_parents(lower: BorrowedFd<'_>, name: &Path) -> io::Result<()> {
+fn create_parents(layer_dir: BorrowedFd<'_>, name: &Path) -> io::Result<()> {
     let mut parents: Vec<&Path> = name.ancestors().skip(1).collect();
     // The last ancestor is the empty path.
     parents.pop();
     for parent in parents.into_iter().rev() {
-        match rustix::fs::mkdirat(lower, parent, Mode::from_raw_mode(0o755)) {
+        match rustix::fs::mkdirat(layer_dir, parent, Mode::from_raw_mode(0o755)) {
             Ok(()) | Err(Errno::EXIST) => {}
             Err(errno) => return Err(errno.into()),
         }
@@ -172,11 +178,11 @@ fn create_parents(lower: BorrowedFd<'_>, name: &Path) -> io::Result<()> {
 /// sandbox root.
 pub(super) fn bytes_below(slot: BorrowedFd<'_>, trees: &[LowerTree], path: &[u8]) -> u64 {
     let path_of = |fd: BorrowedFd<'_>| PathBuf::from(format!("/proc/self/fd/{}", fd.as_raw_fd()));
-    let files = path_of(slot).join(OsStr::from_bytes(LAYER_DIR.to_bytes()));
+    let layer_dir = path_of(slot).join(OsStr::from_bytes(LAYER_DIR.to_bytes()));
     let lower_dirs = trees
         .iter()
         .map(|tree| path_of(tree.dir.as_fd()))
-        .chain([files]);
+        .chain([layer_dir]);
     let mut pending = Vec::from_iter(lower_dirs.map(|lower| lower.join(OsStr::from_bytes(path))));
     let mut bytes = 0;
     while let Some(path) = pending.pop() {

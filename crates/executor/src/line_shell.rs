@@ -24,7 +24,7 @@ pub(super) enum BashLocation {
 
 /// If `args` ends with `sh -c COMMAND`, replaces `sh` with bash. Returns whether it did.
 pub(super) fn use_bash(args: &mut Vec<Cow<'_, [u8]>>, location: BashLocation) -> bool {
-    let Some(start) = line_start(args) else {
+    let Some(sh_index) = line_start(args) else {
         return false;
     };
     // With `xpg_echo`, bash's `echo` expands escapes just like the `sh` that it replaces.
@@ -35,7 +35,7 @@ pub(super) fn use_bash(args: &mut Vec<Cow<'_, [u8]>>, location: BashLocation) ->
         BashLocation::Image => &BASH_OR_SH,
     };
     let shell = shell.iter().map(|arg| Cow::Borrowed(arg.as_bytes()));
-    args.splice(start..start + 2, shell);
+    args.splice(sh_index..sh_index + 2, shell);
     true
 }
 
@@ -57,8 +57,8 @@ pub(super) fn move_long_command_to_file(args: &mut [Cow<'_, [u8]>], dir: &Path) 
     };
     let path = dir.join("line");
     std::fs::write(&path, &args[shell_index + 2])?;
-    let line = format!(". {}", quote(&path.to_string_lossy()));
-    args[shell_index + 2] = Cow::Owned(line.into_bytes());
+    let source_command = format!(". {}", quote(&path.to_string_lossy()));
+    args[shell_index + 2] = Cow::Owned(source_command.into_bytes());
     Ok(())
 }
 

@@ -59,7 +59,8 @@ impl<'a> OutputPack<'a> {
         let file = file.into_inner().map_err(io::IntoInnerError::into_error)?;
         drop(file.finish()?);
         let stat = rustix::fs::statat(self.slot, PACK_FILE, AtFlags::SYMLINK_NOFOLLOW)?;
-        let digest: Digest = collect_outputs::adopt(store, self.slot, PACK_FILE.as_bytes(), &stat)?;
+        let digest: Digest =
+            collect_outputs::move_into_store(store, self.slot, PACK_FILE.as_bytes(), &stat)?;
         let bytes = stat.st_size as u64;
         Ok(Some(FileRef { digest, bytes }))
     }

@@ -21,21 +21,25 @@ pub(super) fn find_filters(processes: &[Pid]) -> Vec<Pid> {
     let stages = processes.iter().map(|pid| Stage::read(*pid));
     let (checkpointing_stages, mut others): (Vec<Stage>, Vec<Stage>) =
         stages.partition(|stage| stage.may_save_checkpoint);
-    let mut pipes: BTreeSet<Pipe> = checkpointing_stages
+    let mut upstream_pipes: BTreeSet<Pipe> = checkpointing_stages
         .into_iter()
         .flat_map(|checkpointing_stage| checkpointing_stage.outputs)
         .collect();
     let mut filters = Vec::new();
     loop {
-        let reads_known_pipe =
-            |stage: &mut Stage| stage.inputs.iter().any(|pipe| pipes.contains(pipe));
+        let reads_known_pipe = |stage: &mut Stage| {
+            stage
+                .inputs
+                .iter()
+                .any(|pipe| upstream_pipes.contains(pipe))
+        };
         let downstream_stages: Vec<Stage> = others.extract_if(.., reads_known_pipe).collect();
         if downstream_stages.is_empty() {
             return filters;
         }
         for stage in downstream_stages {
             filters.push(stage.pid);
-            pipes.extend(stage.outputs);
+            upstream_pipes.extend(stage.outputs);
         }
     }
 }

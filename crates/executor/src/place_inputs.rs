@@ -46,9 +46,9 @@ type ObjectKey = (Digest, FileUse);
 #[derive(Debug, Default)]
 pub(super) struct StoreLinks {
     /// Files that may be shared with other runs, with their metadata from before the run.
-    linked: BTreeMap<ObjectKey, Option<Stamp>>,
+    shared_links: BTreeMap<ObjectKey, Option<Stamp>>,
     /// Files to which only this run has links.
-    exclusive: BTreeMap<ObjectKey, ExclusiveLink>,
+    exclusive_links: BTreeMap<ObjectKey, ExclusiveLink>,
     /// Files that a task has overwritten through an exclusive link. Later tasks get copies instead.
     overwritten: BTreeSet<Digest>,
 }
@@ -56,7 +56,7 @@ pub(super) struct StoreLinks {
 impl StoreLinks {
     /// Releases the exclusive links, so that other runs can use the files.
     pub fn release(&mut self) {
-        self.exclusive.clear();
+        self.exclusive_links.clear();
     }
 }
 
@@ -105,14 +105,14 @@ impl Sandbox {
         self.private_copies
             .iter_mut()
             .for_each(PrivateCopies::begin_run);
-        self.store_links.linked.clear();
+        self.store_links.shared_links.clear();
         self.staged.clear();
         // Nest the working directory, so that inputs such as `../a` stay inside the sandbox.
-        let levels = run.inputs.iter().map(|input| input.name.levels_up()).max();
-        let levels = levels.unwrap_or(0);
-        let overlay_inputs = self.mount_layer(store, run, levels)?;
+        let work_depth = run.inputs.iter().map(|input| input.name.levels_up()).max();
+        let work_depth = work_depth.unwrap_or(0);
+        let mounted_inputs = self.mount_layer(store, run, work_depth)?;
         let current_dir = || RelPath::new(HERE).expect("the directory itself is a path");
-        (self.enter(levels)).map_err(|error| staging_failure(&current_dir(), &error))?;
+        (self.enter(work_depth)).map_err(|error| staging_failure(&current_dir(), &error))?;
         let trees = InputTree::find_all(run);
         let is_outside_trees = |input: &&InputFile| !trees.iter().any(|tree| tree.contains(input));
         let inputs = run.inputs.iter().filter(is_outside_trees);
@@ -120,12 +120,12 @@ impl Sandbox {
         for input in inputs.clone().filter(|input| !is_archive(input)) {
             let result = self.create_parents(&input.name);
             result
-                .and_then(|()| self.place_input(store, run, input, overlay_inputs))
+                .and_then(|()| self.place_input(store, run, input, mounted_inputs))
                 .map_err(|error| staging_failure(&input.name, &error))?;
         }
         self.place_direct_inputs(run)?;
-        let (slot, work) = (self.slot.as_fd(), self.work.as_fd());
-        for tree in trees.iter().filter(|_| !overlay_inputs.has_trees) {
+        let (slot, work) = (self.slot.as_fd(), self.work_dir.as_fd());
+        for tree in trees.iter().filter(|_| !mounted_inputs.has_trees) {
             let places = TreeDirectories { slot, work };
             (self.slot_trees).place(store, run, tree, places, &mut self.staged)?;
         }
@@ -153,14 +153,14 @@ impl Sandbox {
         }
         let names = inputs.map(|input| &input.name);
         for name in names.chain(unpacked.iter().flat_map(|unpacked| &unpacked.names)) {
-            self.staged.record(self.work.as_fd(), &name.as_bytes());
+            self.staged.record(self.work_dir.as_fd(), &name.as_bytes());
         }
         // Set directory attributes last, innermost first, because adding an entry changes a
         // directory's modification time.
         let directories = unpacked.iter().flat_map(|unpacked| &unpacked.directories);
         for directory in directories.rev() {
             directory
-                .apply(self.work.as_fd())
+                .apply(self.work_dir.as_fd())
                 .map_err(|error| staging_failure(&directory.name, &error))?;
         }
         match &run.checkpoint {
@@ -176,7 +176,7 @@ impl Sandbox {
             (self.create_parents(&input.name))
                 .map_err(|error| staging_failure(&input.name, &error))?;
             direct_files::place_input(dir, input)?;
-            (self.staged).record(self.work.as_fd(), &input.name.as_bytes());
+            (self.staged).record(self.work_dir.as_fd(), &input.name.as_bytes());
         }
         Ok(())
     }
@@ -213,11 +213,11 @@ impl Sandbox {
         for made in run.made_inputs.iter().filter(|made| made.overlay.is_none()) {
             // Check that the input exists, following symbolic links, because a link may point to an
             // output that this run does not receive.
-            rustix::fs::statat(&self.work, &*made.name.as_bytes(), AtFlags::empty())
+            rustix::fs::statat(&self.work_dir, &*made.name.as_bytes(), AtFlags::empty())
                 .map_err(|_| ExitReason::InputMissing(made.name.clone()))?;
         }
         if let Some(first) = overlays.first() {
-            let names = place_overlays(self.work.as_fd(), &overlays)
+            let names = place_overlays(self.work_dir.as_fd(), &overlays)
                 .map_err(|error| staging_failure(&first.overlay.target, &error))?;
             placed.push(Unpacked {
                 names,
@@ -245,7 +245,8 @@ impl Sandbox {
             };
             moved.filter(|name| name.levels_up() == 0)
         };
-        let unpacker = Unpacker::new(self.work.as_fd(), &pack.name, run).with_selection(&select);
+        let unpacker =
+            Unpacker::new(self.work_dir.as_fd(), &pack.name, run).with_selection(&select);
         unpack_with(store, unpacker.with_umask(umask), pack).map(Some)
     }
 
@@ -256,7 +257,7 @@ impl Sandbox {
         input: &InputFile,
         select: Selection<'_>,
     ) -> Result<Unpacked, ExitReason> {
-        unpack_archive(store, run, self.work.as_fd(), input, select)
+        unpack_archive(store, run, self.work_dir.as_fd(), input, select)
     }
 
     /// Checks the linked inputs that may have been modified since `staged_ms`, a wall-clock time.
@@ -273,18 +274,22 @@ impl Sandbox {
     pub fn find_corrupted_inputs(&mut self, store: &ContentStore, staged_ms: u64) -> Vec<Digest> {
         let links = &mut self.store_links;
         let modified_links = links
-            .exclusive
+            .exclusive_links
             .iter()
             .filter(|(_, link)| !link.is_untouched());
         let modified_links: BTreeMap<&ObjectKey, &ExclusiveLink> = modified_links.collect();
         for link in modified_links.values() {
             remove_tree::clear_immutable(link.as_fd());
         }
-        for (digest, usage) in links.linked.keys().chain(modified_links.keys().copied()) {
+        for (digest, file_use) in links
+            .shared_links
+            .keys()
+            .chain(modified_links.keys().copied())
+        {
             // Ignore errors, because the problem is detected when the file is next placed.
-            let _ = store.repair_permissions(*digest, *usage);
+            let _ = store.repair_permissions(*digest, *file_use);
         }
-        let is_suspect = |(object_key, before): &(&ObjectKey, &Option<Stamp>)| {
+        let is_suspect = |(object_key, stamp_before): &(&ObjectKey, &Option<Stamp>)| {
             // The key is the file's digest and its `FileUse`.
             if store.is_sealed(object_key.0, object_key.1) {
                 return false;
@@ -293,17 +298,17 @@ impl Sandbox {
             let cutoff_ms = i128::from(staged_ms.saturating_sub(FILE_TIME_SLACK_MS));
             let is_old_enough =
                 |current_stamp: Stamp| current_stamp.mtime_ns / 1_000_000 < cutoff_ms;
-            current_stamp != **before || !current_stamp.is_some_and(is_old_enough)
+            current_stamp != **stamp_before || !current_stamp.is_some_and(is_old_enough)
         };
-        let suspects = links.linked.iter().filter(is_suspect);
+        let suspects = links.shared_links.iter().filter(is_suspect);
         let suspects = suspects.map(|(object_key, _)| object_key);
         let suspects: BTreeSet<Digest> = suspects
             .chain(modified_links.into_keys())
-            .map(|name| name.0)
+            .map(|digest_and_use| digest_and_use.0)
             .collect();
         let is_corrupted = |digest: &Digest| matches!(store.verify(*digest), Ok(false));
         let corrupted: Vec<Digest> = suspects.into_iter().filter(is_corrupted).collect();
-        if !links.exclusive.is_empty() && links.overwritten.len() < OVERWRITTEN_MAX {
+        if !links.exclusive_links.is_empty() && links.overwritten.len() < OVERWRITTEN_MAX {
             links.overwritten.extend(&corrupted);
         }
         corrupted
@@ -317,18 +322,20 @@ impl Sandbox {
         store: &ContentStore,
         run: &RunSpec,
         input: &InputFile,
-        overlay_inputs: OverlayInputs,
+        mounted_inputs: OverlayInputs,
     ) -> io::Result<()> {
         let FileRef { digest, bytes } = input.file;
-        let usage = usage_of(input.kind);
+        let file_use = usage_of(input.kind);
         let name = path_of(&input.name);
         let is_small = bytes <= COPIED_BYTES_MAX;
         let result = match input.kind {
-            _ if is_small => store.checkout(digest, &name, CheckoutMode::Copy, usage),
+            _ if is_small => store.checkout(digest, &name, CheckoutMode::Copy, file_use),
             // The overlay mount already provides the file.
-            InputKind::File(_) if overlay_inputs.has_files => {
-                let stamp = store.stamp(digest, usage);
-                self.store_links.linked.insert((digest, usage), stamp);
+            InputKind::File(_) if mounted_inputs.has_files => {
+                let stamp = store.stamp(digest, file_use);
+                self.store_links
+                    .shared_links
+                    .insert((digest, file_use), stamp);
                 return Ok(());
             }
             InputKind::File(_) => self.place_private_copy(store, input),
@@ -369,10 +376,17 @@ impl Sandbox {
     /// modification time.
     fn place_link(&mut self, store: &ContentStore, input: &InputFile) -> Result<(), ContentError> {
         let digest = input.file.digest;
-        let usage = usage_of(input.kind);
-        store.checkout(digest, &path_of(&input.name), CheckoutMode::HardLink, usage)?;
-        let stamp = store.stamp(digest, usage);
-        self.store_links.linked.insert((digest, usage), stamp);
+        let file_use = usage_of(input.kind);
+        store.checkout(
+            digest,
+            &path_of(&input.name),
+            CheckoutMode::HardLink,
+            file_use,
+        )?;
+        let stamp = store.stamp(digest, file_use);
+        self.store_links
+            .shared_links
+            .insert((digest, file_use), stamp);
         Ok(())
     }
 
@@ -389,13 +403,15 @@ impl Sandbox {
         input: &InputFile,
     ) -> Result<(), ContentError> {
         let digest = input.file.digest;
-        let usage = usage_of(input.kind);
-        let is_shared = usage == FileUse::Data
+        let file_use = usage_of(input.kind);
+        let is_shared = file_use == FileUse::Data
             && std::fs::metadata(store.path(digest)).is_ok_and(|metadata| metadata.nlink() > 1);
         if !is_shared && !self.store_links.overwritten.contains(&digest) {
-            match store.checkout_exclusive(digest, &path_of(&input.name), usage) {
+            match store.checkout_exclusive(digest, &path_of(&input.name), file_use) {
                 Ok(Some(link)) => {
-                    self.store_links.exclusive.insert((digest, usage), link);
+                    self.store_links
+                        .exclusive_links
+                        .insert((digest, file_use), link);
                     return Ok(());
                 }
                 Ok(None) | Err(ContentError::Full(_)) => {}
@@ -415,14 +431,14 @@ impl Sandbox {
             copies.begin_run();
             self.private_copies = Some(copies);
         }
-        let work = self.work.as_fd();
+        let work = self.work_dir.as_fd();
         let copies = self.private_copies.as_mut();
         copies.map_or(Ok(()), |copies| copies.place_copy(store, work, input))
     }
 
     /// Creates the parent directories of `name` in the working directory.
     pub(super) fn create_parents(&self, name: &RelPath) -> io::Result<()> {
-        create_parents(self.work.as_fd(), name)
+        create_parents(self.work_dir.as_fd(), name)
     }
 }
 

@@ -83,7 +83,7 @@ pub(super) fn signal_trees(roots: Vec<Pid>, signal: Signal) -> io::Result<()> {
 /// not signalled. The processes in `spared` get no signal. If `spared` is not empty, signals go to
 /// single processes instead of whole groups.
 pub(super) fn terminate_descendants(spared: &[Pid]) -> io::Result<()> {
-    let mut seen_keys = BTreeSet::new();
+    let mut seen_targets = BTreeSet::new();
     let mut targets = Vec::new();
     // List twice, to find processes that were reparented during the first listing.
     for _ in 0..2 {
@@ -93,7 +93,7 @@ pub(super) fn terminate_descendants(spared: &[Pid]) -> io::Result<()> {
             } else {
                 SignalTarget::Process(process)
             };
-            if !spared.contains(&process) && seen_keys.insert(target.kill_argument()) {
+            if !spared.contains(&process) && seen_targets.insert(target.kill_argument()) {
                 targets.push(target);
             }
         })?;

@@ -42,36 +42,39 @@ pub(super) fn remove_at(parent: BorrowedFd<'_>, name: &CStr) -> io::Result<()> {
         Err(Errno::ISDIR | Errno::PERM) => {}
         result => return Ok(result?),
     }
-    let Some(top) = open_for_removal(parent, name)? else {
+    let Some(tree_root) = open_for_removal(parent, name)? else {
         return Ok(());
     };
-    remove_contents(top.as_fd())?;
+    remove_contents(tree_root.as_fd())?;
     remove_directory(parent, name)
 }
 
-/// Recursively empties the directory `top`, keeping at most [`DEPTH_MAX`] descriptors open.
+/// Recursively empties the directory `tree_root`, keeping at most [`DEPTH_MAX`] descriptors open.
 ///
 /// Mounts are detached rather than emptied, because their contents are not part of the tree.
 ///
 /// # Errors
 /// Fails if an entry cannot be listed or removed.
-pub(super) fn remove_contents(top: BorrowedFd<'_>) -> io::Result<()> {
-    let mut levels = vec![OpenDirectory::new(
-        top.try_clone_to_owned()?,
+pub(super) fn remove_contents(tree_root: BorrowedFd<'_>) -> io::Result<()> {
+    let mut dir_stack = vec![OpenDirectory::new(
+        tree_root.try_clone_to_owned()?,
         CString::default(),
     )];
     loop {
-        let depth = levels.len();
-        let Some(level) = levels.last_mut() else {
+        let depth = dir_stack.len();
+        let Some(directory) = dir_stack.last_mut() else {
             return Ok(());
         };
-        let current_dir = &level.fd;
-        if level.subdirectories.is_empty() {
-            level.subdirectories = remove_files(current_dir.as_fd())?;
+        let current_dir = &directory.fd;
+        if directory.subdirectories.is_empty() {
+            directory.subdirectories = remove_files(current_dir.as_fd())?;
         }
-        let Some(name) = level.subdirectories.pop() else {
-            let emptied_name = levels.pop().map(|level| level.name).unwrap_or_default();
-            if let Some(parent) = levels.last() {
+        let Some(name) = directory.subdirectories.pop() else {
+            let emptied_name = dir_stack
+                .pop()
+                .map(|directory| directory.name)
+                .unwrap_or_default();
+            if let Some(parent) = dir_stack.last() {
                 remove_directory(parent.fd.as_fd(), &emptied_name)?;
             }
             continue;
@@ -82,11 +85,11 @@ pub(super) fn remove_contents(top: BorrowedFd<'_>) -> io::Result<()> {
             continue;
         };
         if depth == DEPTH_MAX {
-            // Move the subtree up to `top` and remove it later, to limit the number of open
+            // Move the subtree up to `tree_root` and remove it later, to limit the number of open
             // descriptors.
-            rustix::fs::renameat(current_dir, &name, top, random_name()?)?;
+            rustix::fs::renameat(current_dir, &name, tree_root, random_name()?)?;
         } else {
-            levels.push(OpenDirectory::new(fd, name));
+            dir_stack.push(OpenDirectory::new(fd, name));
         }
     }
 }
@@ -279,10 +282,11 @@ mod tests {
     #[test]
     fn a_deep_tree_is_removed_without_following_links() {
         let base = std::env::temp_dir().join(format!("muster-sweep-{}", std::process::id()));
-        let top = base.join("top");
-        fs::create_dir_all(&top).expect("the directory is created");
+        let tree_root = base.join("top");
+        fs::create_dir_all(&tree_root).expect("the directory is created");
         fs::write(base.join("kept"), "kept").expect("the file is written");
-        let mut dir = rustix::fs::openat(CWD, &top, OFlags::RDONLY, Mode::empty()).expect("open");
+        let mut dir =
+            rustix::fs::openat(CWD, &tree_root, OFlags::RDONLY, Mode::empty()).expect("open");
         for depth in 0..3 * DEPTH_MAX {
             rustix::fs::symlinkat("../kept", &dir, "link").expect("the symbolic link is created");
             rustix::fs::symlinkat(&base, &dir, "way out").expect("the symbolic link is created");
@@ -295,14 +299,14 @@ mod tests {
             }
             dir = next;
         }
-        remove_tree(&top).expect("removed");
-        assert!(!top.exists());
+        remove_tree(&tree_root).expect("removed");
+        assert!(!tree_root.exists());
         assert_eq!(
             fs::read_to_string(base.join("kept"))
                 .expect("the link target outside the tree survives"),
             "kept"
         );
-        remove_tree(&top).expect("removing a missing tree succeeds");
+        remove_tree(&tree_root).expect("removing a missing tree succeeds");
         remove_tree(&base).expect("removed");
     }
 }

@@ -21,7 +21,7 @@ pub(super) struct RunningProgram {
     pub clock: Clock,
     pub started: Time,
     /// How long the batch system has suspended the task. The time limit excludes this time.
-    suspended: Span,
+    suspended_time: Span,
     /// The longest time limit requested by a `ToSupervisor::Extend` message: zero if there was no
     /// request, and `None` if the limit was removed.
     pub extended_limit: Option<Span>,
@@ -47,7 +47,7 @@ pub(super) struct RunningProgram {
     pub user_us: u64,
     pub system_us: u64,
     pub rss_bytes_max: u64,
-    pub watch: UsageWatch,
+    pub usage_watch: UsageWatch,
 }
 
 /// The state of stopping a program: first SIGTERM, then SIGKILL at `kill_at`.
@@ -86,11 +86,11 @@ impl PeriodicWork {
 impl RunningProgram {
     pub fn new(pid: i32, clock: Clock, grace: Span) -> Self {
         Self {
-            watch: UsageWatch::new(None, false, clock.now()),
+            usage_watch: UsageWatch::new(None, false, clock.now()),
             pid,
             clock,
             started: clock.now(),
-            suspended: Span::ZERO,
+            suspended_time: Span::ZERO,
             extended_limit: Some(Span::ZERO),
             exit: None,
             grace,
@@ -234,7 +234,7 @@ impl RunningProgram {
     pub fn record_wait(&mut self, waited_from: Time) {
         let waited = self.clock.now().since(waited_from);
         if waited > Span::secs(2) && crate::job_membership::is_in_job() {
-            self.suspended += waited;
+            self.suspended_time += waited;
         }
     }
 
@@ -242,8 +242,9 @@ impl RunningProgram {
     /// extended limit. Returns `None` if either is unlimited.
     pub fn time_left(&self, run: &RunSpec) -> Option<Duration> {
         Some(
-            self.clock
-                .until(self.started + self.suspended + run.wall_max?.max(self.extended_limit?)),
+            self.clock.until(
+                self.started + self.suspended_time + run.wall_max?.max(self.extended_limit?),
+            ),
         )
     }
 
@@ -268,9 +269,9 @@ impl RunningProgram {
                 .chain(self.time_until_checkpoint(run))
                 .min(),
         };
-        let next = self.clock.until(self.watch.next_check);
-        let next = time_left.map_or(next, |time_left| time_left.min(next));
-        next.min(CHECK_INTERVAL)
+        let timeout = self.clock.until(self.usage_watch.next_check);
+        let timeout = time_left.map_or(timeout, |time_left| time_left.min(timeout));
+        timeout.min(CHECK_INTERVAL)
     }
 }
 

@@ -52,9 +52,9 @@ pub(super) struct Sandbox {
     /// Whether layers can be mounted.
     pub(super) mounts: Mounts,
     /// The current run's working directory: the sandbox root or a subdirectory.
-    pub(super) work: OwnedFd,
+    pub(super) work_dir: OwnedFd,
     /// The depth of the working directory below the sandbox root.
-    levels: usize,
+    work_depth: usize,
     /// The absolute path of the sandbox root.
     path: String,
     /// Valid while the slot's directory contains no stray entries. In calls to this mark, the empty
@@ -93,11 +93,11 @@ impl Sandbox {
         let slot = open_directory(slots.as_fd(), name)?;
         let root = create_sandbox_dir(&slot)?;
         let mut sandbox = Self {
-            work: root.try_clone()?,
+            work_dir: root.try_clone()?,
             root,
             underlying_root: None,
             mounts,
-            levels: 0,
+            work_depth: 0,
             slot,
             path: format!("{slot_path}/{}", SANDBOX_DIR.to_string_lossy()),
             clean_slot: CleanMark::default(),
@@ -119,12 +119,12 @@ impl Sandbox {
     /// The absolute path of the working directory.
     pub fn path(&self) -> String {
         let level_suffix = format!("/{}", WORK_DIR.to_string_lossy());
-        format!("{}{}", self.path, level_suffix.repeat(self.levels))
+        format!("{}{}", self.path, level_suffix.repeat(self.work_depth))
     }
 
     /// The descriptor of the working directory.
     pub fn dir(&self) -> BorrowedFd<'_> {
-        self.work.as_fd()
+        self.work_dir.as_fd()
     }
 
     /// Opens the two directories that count towards a task's disk quota: the sandbox root and the
@@ -147,21 +147,21 @@ impl Sandbox {
     /// Sets the working directory to `levels` directories below the sandbox root, creating them as
     /// needed.
     pub(super) fn enter(&mut self, levels: usize) -> io::Result<()> {
-        if levels == self.levels {
+        if levels == self.work_depth {
             return Ok(());
         }
-        self.work = self.root.try_clone()?;
-        self.levels = 0;
+        self.work_dir = self.root.try_clone()?;
+        self.work_depth = 0;
         for _ in 0..levels {
-            match rustix::fs::mkdirat(&self.work, WORK_DIR, Mode::RWXU) {
+            match rustix::fs::mkdirat(&self.work_dir, WORK_DIR, Mode::RWXU) {
                 // The overlay may already contain the directory.
                 Ok(()) | Err(Errno::EXIST) => {}
                 Err(errno) => return Err(errno.into()),
             }
-            self.work = open_directory(self.work.as_fd(), WORK_DIR)?;
-            self.levels += 1;
+            self.work_dir = open_directory(self.work_dir.as_fd(), WORK_DIR)?;
+            self.work_depth += 1;
         }
-        Ok(rustix::process::fchdir(&self.work)?)
+        Ok(rustix::process::fchdir(&self.work_dir)?)
     }
 
     /// Returns the size of the overlay's inputs at or below `path`, which is relative to the
@@ -253,8 +253,8 @@ impl Sandbox {
     }
 
     fn enter_root(&mut self) -> io::Result<()> {
-        (self.work, self.levels) = (self.root.try_clone()?, 0);
-        Ok(rustix::process::fchdir(&self.work)?)
+        (self.work_dir, self.work_depth) = (self.root.try_clone()?, 0);
+        Ok(rustix::process::fchdir(&self.work_dir)?)
     }
 
     /// Returns the total size of the slot's private copies and trees.
@@ -300,7 +300,7 @@ impl Sandbox {
 
     /// Returns whether the working directory is known to be empty without listing it.
     pub fn is_known_empty(&self) -> bool {
-        self.levels == 0
+        self.work_depth == 0
             && self.underlying_root.is_none()
             && self.clean_root.is_valid(self.slot.as_fd(), SANDBOX_DIR)
     }
@@ -339,7 +339,7 @@ impl Sandbox {
             self.store_links.release();
             return Ok(());
         }
-        let (slot, work) = (self.slot.as_fd(), self.work.as_fd());
+        let (slot, work) = (self.slot.as_fd(), self.work_dir.as_fd());
         (self.slot_trees).reclaim(
             TreeDirectories { slot, work },
             self.cache_bytes_max / IDLE_TREES_CACHE_DIVISOR,
@@ -380,7 +380,7 @@ impl Sandbox {
             self.remove_contents()?;
         }
         self.root = create_sandbox_dir(&self.slot)?;
-        self.work = self.root.try_clone()?;
+        self.work_dir = self.root.try_clone()?;
         Ok(())
     }
 

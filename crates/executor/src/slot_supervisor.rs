@@ -77,10 +77,10 @@ pub(super) fn run_supervisor(
     // Make the OOM killer prefer tasks to the worker, largest first. If the write fails, all
     // processes are treated alike.
     let _ = fs::write("/proc/self/oom_score_adj", OOM_SCORE);
-    let group = ControlGroup::join(&request.slot_dir);
+    let cgroup = ControlGroup::join(&request.slot_dir);
     // Switch to a private umask, and save the worker's umask for tasks.
     let umask = rustix::process::umask(Mode::RWXG | Mode::RWXO);
-    let mut supervisor = SlotSupervisor::create(request, confinement, umask, group, guard, link)?;
+    let mut supervisor = SlotSupervisor::create(request, confinement, umask, cgroup, guard, link)?;
     supervisor.send(&FromSupervisor::Ready(confinement))?;
     // Do not return early on an error, because the task's processes must be killed in any case.
     let result = supervisor.serve();
@@ -95,24 +95,24 @@ struct SlotSupervisor<'a> {
     temp_path: &'a str,
     guard: OrphanGuard<'a>,
     umask: Mode,
-    group: ControlGroup,
+    cgroup: ControlGroup,
     /// The CPUs on which this process and its tasks run. An empty list allows all CPUs.
     processors: Vec<u32>,
-    io: IoCounter,
+    io_counter: IoCounter,
     clock: Clock,
     /// Readable when children have exited.
-    signals: OwnedFd,
+    child_signals: OwnedFd,
     starter: ProgramStarter,
     /// The function server, which is kept running between calls.
-    server: Option<FunctionServer>,
+    function_server: Option<FunctionServer>,
     sandbox: Sandbox,
     /// The file with which the last in-place run kept other attempts out of the user's directory.
     /// The next in-place run reuses it.
     heartbeat: Option<Heartbeat>,
     streams: Streams,
-    space: SpaceWatch,
+    space_watch: SpaceWatch,
     store: ContentStore,
-    results: ResultLog,
+    result_log: ResultLog,
     /// The directory for copies of failed tasks' sandboxes; empty for none.
     kept_dir: &'a str,
     decoder: Decoder,
@@ -152,7 +152,7 @@ impl<'a> SlotSupervisor<'a> {
         request: &'a StartSupervisor,
         confinement: Confinement,
         umask: Mode,
-        group: ControlGroup,
+        cgroup: ControlGroup,
         guard: OrphanGuard<'a>,
         link: &'a UnixStream,
     ) -> io::Result<Self> {
@@ -169,20 +169,20 @@ impl<'a> SlotSupervisor<'a> {
             temp_path: &request.temp_path,
             guard,
             umask,
-            group,
+            cgroup,
             processors: Vec::new(),
-            io: IoCounter::new(),
+            io_counter: IoCounter::new(),
             clock: Clock::start(),
-            signals: sys::child_signals()?,
+            child_signals: sys::child_signals()?,
             starter: ProgramStarter::new(request.slot, &request.slot_dir, confinement),
-            server: None,
+            function_server: None,
             sandbox,
             heartbeat: None,
             streams,
             store,
-            space: SpaceWatch::default(),
+            space_watch: SpaceWatch::default(),
             kept_dir: &request.kept_dir,
-            results: ResultLog::create(&request.results_dir, request.slot),
+            result_log: ResultLog::create(&request.results_dir, request.slot),
             decoder: Decoder::default(),
             queue: VecDeque::new(),
             shared: Arc::default(),
@@ -200,7 +200,7 @@ impl<'a> SlotSupervisor<'a> {
                 // Small outputs normally go to the worker in memory, and would be lost in a crash.
                 // A result that is logged for crash recovery is useless without them, so a limit of
                 // 0 forces them to disk.
-                let is_logged = run.call.is_none() && self.results.is_open();
+                let is_logged = run.call.is_none() && self.result_log.is_open();
                 self.store.begin_attempt(
                     &run.small_inputs,
                     if is_logged {
@@ -223,7 +223,7 @@ impl<'a> SlotSupervisor<'a> {
                 // Do not log function calls. Recovery identifies results by command line, and all
                 // calls share the server's command line.
                 if run.call.is_none() {
-                    self.results.add(run.program(), &finished);
+                    self.result_log.add(run.program(), &finished);
                 }
                 self.report_copies();
                 self.queue_result(finished)?;
@@ -241,11 +241,11 @@ impl<'a> SlotSupervisor<'a> {
     /// Waits for the worker's next messages. Kills the function server if it stays idle for too
     /// long.
     fn wait_idle(&mut self) -> io::Result<LinkState> {
-        while let Some(server) = &self.server {
+        while let Some(server) = &self.function_server {
             let pid = server.pid().as_raw_pid();
             let ready = self.wait_ready(SERVER_IDLE_TIMEOUT)?;
             if ready.has_exited_children {
-                sys::drain_signals(self.signals.as_fd());
+                sys::drain_signals(self.child_signals.as_fd());
                 let mut idle = RunningProgram::new(pid, self.clock, Span::ZERO);
                 idle.reap_all()?;
                 if idle.exit.is_some() {
@@ -265,7 +265,7 @@ impl<'a> SlotSupervisor<'a> {
     /// meanwhile.
     fn execute(&mut self, run: &RunSpec) -> io::Result<Option<FinishedRun>> {
         if self
-            .server
+            .function_server
             .as_ref()
             .is_some_and(|server| !server.can_handle(run))
         {
@@ -273,7 +273,7 @@ impl<'a> SlotSupervisor<'a> {
             self.kill_survivors(None)?;
         }
         self.assign_cpus(&run.shared)?;
-        let kernel_limits_memory = self.group.limit_memory(run.memory_bytes_max);
+        let kernel_limits_memory = self.cgroup.limit_memory(run.memory_bytes_max);
         if let Some(in_place) = &run.in_place {
             return self.execute_in_place(run, in_place, kernel_limits_memory);
         }
@@ -353,28 +353,31 @@ impl<'a> SlotSupervisor<'a> {
             quota.find_exceeded_limit(&self.sandbox)?;
             // Include space that the task used for temporary files and has
             // freed again.
-            let deleted_bytes = self.space.filled_bytes().saturating_sub(quota.peak);
+            let deleted_bytes = self
+                .space_watch
+                .filled_bytes()
+                .saturating_sub(quota.peak_bytes);
             finished.disk_bytes = finished.disk_bytes.max(deleted_bytes);
         }
-        finished.disk_bytes += quota.peak;
+        finished.disk_bytes += quota.peak_bytes;
         Ok(())
     }
 
     /// Makes the sandbox ready for the next run.
     fn clean_up(&mut self, finished: &mut FinishedRun) -> io::Result<()> {
-        if self.server.is_some() && self.streams.is_replaced() {
+        if self.function_server.is_some() && self.streams.is_replaced() {
             // Kill the function server, because it would keep writing to a stream file that is no
             // longer read.
             self.kill_survivors(None)?;
         }
         // Check for a full disk before the reset frees the task's space.
         if finished.reason != ExitReason::Exited(0) {
-            self.store.note_full_disk();
+            self.store.record_if_disk_full();
         }
         self.sandbox.reset()?;
         // A disk that is still full without this task's files is not the task's fault.
         if finished.reason == ExitReason::NoSpace
-            && (self.sandbox.is_nearly_full()? || self.store.note_full_disk())
+            && (self.sandbox.is_nearly_full()? || self.store.record_if_disk_full())
         {
             finished.reason = ExitReason::DiskFull;
         }
@@ -387,7 +390,7 @@ impl<'a> SlotSupervisor<'a> {
 
     /// Gives the next task its share of the CPUs.
     fn assign_cpus(&mut self, shared: &SharedSpec) -> io::Result<()> {
-        self.group.set_cores(shared.cores_milli);
+        self.cgroup.set_cores(shared.cores_milli);
         if self.processors != shared.processors {
             sys::set_cpu_affinity(&shared.processors)?;
             self.processors.clone_from(&shared.processors);
@@ -412,7 +415,7 @@ impl<'a> SlotSupervisor<'a> {
         };
         let mut program = RunningProgram::new(pid.as_raw_pid(), self.clock, grace);
         program.started = start_time;
-        program.watch =
+        program.usage_watch =
             UsageWatch::new(run.memory_bytes_max, kernel_limits_memory, program.started);
         program
     }
@@ -434,12 +437,12 @@ impl<'a> SlotSupervisor<'a> {
         let Some(call) = &run.call else {
             return self.starter.start(run, &context);
         };
-        let mut server = match self.server.take() {
+        let mut server = match self.function_server.take() {
             Some(server) => server,
             None => FunctionServer::start(&mut self.starter, run, &context)?,
         };
         server.send_call(call);
-        Ok(self.server.insert(server).pid())
+        Ok(self.function_server.insert(server).pid())
     }
 
     /// Recreates the slot's directory after a task has moved or replaced it.
@@ -461,19 +464,26 @@ impl<'a> SlotSupervisor<'a> {
             tv_nsec: i64::from(timeout.subsec_nanos()),
         };
         let link = PollFd::new(self.link, PollFlags::IN);
-        let signals = PollFd::new(&self.signals, PollFlags::IN);
-        let exit = PollFd::new(&self.guard.fork_server_exit, PollFlags::IN);
+        let signals = PollFd::new(&self.child_signals, PollFlags::IN);
+        let fork_server_exit = PollFd::new(&self.guard.fork_server_exit, PollFlags::IN);
         let wait =
             |fds: &mut [PollFd<'_>]| match poll(fds, Some(&timeout)) {
                 Ok(_) | Err(Errno::INTR) => Ok([0, 1, 2, 3]
                     .map(|index| fds.get(index).is_some_and(|fd| !fd.revents().is_empty()))),
                 Err(error) => Err(error),
             };
-        let ready = match self.server.as_ref().map(FunctionServer::poll_interest) {
-            None => wait(&mut [exit, link, signals])?,
-            Some((server, flags)) => {
-                wait(&mut [exit, link, signals, PollFd::from_borrowed_fd(server, flags)])?
-            }
+        let ready = match self
+            .function_server
+            .as_ref()
+            .map(FunctionServer::poll_interest)
+        {
+            None => wait(&mut [fork_server_exit, link, signals])?,
+            Some((server, flags)) => wait(&mut [
+                fork_server_exit,
+                link,
+                signals,
+                PollFd::from_borrowed_fd(server, flags),
+            ])?,
         };
         let [
             has_fork_server_died,
@@ -502,7 +512,7 @@ impl<'a> SlotSupervisor<'a> {
         let (code, exit_time) = program
             .exit
             .unwrap_or((Err(Signal::KILL.as_raw()), self.clock.now()));
-        let oom_reason = program.watch.exceeded_memory(&self.group);
+        let oom_reason = program.usage_watch.exceeded_memory(&self.cgroup);
         let reason = program.stop.and_then(|stop| stop.reason).or(oom_reason);
         let reason = match (reason, code) {
             (Some(reason), _) => reason,
@@ -533,7 +543,7 @@ impl<'a> SlotSupervisor<'a> {
         finished.wall = exit_time.since(program.started);
         finished.user = Span(program.user_us);
         finished.system = Span(program.system_us);
-        finished.rss_bytes_max = program.rss_bytes_max.max(program.watch.peak_bytes);
+        finished.rss_bytes_max = program.rss_bytes_max.max(program.usage_watch.peak_bytes);
         if let ExitReason::Exhausted {
             resource: Resource::Memory,
             measured,
@@ -544,7 +554,7 @@ impl<'a> SlotSupervisor<'a> {
             // the peak.
             finished.rss_bytes_max = finished.rss_bytes_max.max(measured);
         }
-        [finished.read_bytes, finished.written_bytes] = self.io.take();
+        [finished.read_bytes, finished.written_bytes] = self.io_counter.take();
         match self.streams.collect(&self.store, run)? {
             Ok((stdout, stderr)) => {
                 if is_truncated(&stdout, run) || is_truncated(&stderr, run) {
@@ -564,35 +574,37 @@ impl<'a> SlotSupervisor<'a> {
                 | ExitReason::Stopped
                 | ExitReason::Exhausted { .. }
         );
-        let mut saved =
+        let mut checkpoint_files =
             (checkpoint_action == CheckpointAction::Snapshot).then(|| self.prepare_snapshot(run));
         if checkpoint_action == CheckpointAction::CutShort {
             // The program did not finish saving its state, so the files may be incomplete.
             self.sandbox.roll_back_checkpoint_files(&self.store, run);
         }
         if may_have_outputs && run.in_place.is_none() {
-            self.collect_outputs(run, &mut finished, saved.as_mut())?;
+            self.collect_outputs(run, &mut finished, checkpoint_files.as_mut())?;
         }
         if checkpoint_action != CheckpointAction::NotDue {
-            self.add_interruption(run, &mut finished, saved.as_ref());
+            self.add_interruption(run, &mut finished, checkpoint_files.as_ref());
         }
         Ok(finished)
     }
 
-    /// Marks a run's result as interrupted, and adds a checkpoint snapshot if `saved` is given.
+    /// Marks a run's result as interrupted, and adds a checkpoint snapshot if `checkpoint_files` is given.
     /// Does nothing unless the program exited, was stopped or timed out.
     fn add_interruption(
         &self,
         run: &RunSpec,
         finished: &mut FinishedRun,
-        saved: Option<&SavedFiles>,
+        checkpoint_files: Option<&SavedFiles>,
     ) {
         if matches!(
             finished.reason,
             ExitReason::Exited(_) | ExitReason::Stopped | ExitReason::TimedOut
         ) {
-            match saved
-                .map(|saved| checkpoint::build_snapshot(&self.store, run, finished, saved))
+            match checkpoint_files
+                .map(|checkpoint_files| {
+                    checkpoint::build_snapshot(&self.store, run, finished, checkpoint_files)
+                })
                 .transpose()
             {
                 Ok(checkpoint) => {
@@ -609,7 +621,7 @@ impl<'a> SlotSupervisor<'a> {
         &self,
         run: &RunSpec,
         finished: &mut FinishedRun,
-        saved: Option<&mut SavedFiles>,
+        checkpoint_files: Option<&mut SavedFiles>,
     ) -> io::Result<()> {
         let slot = self.sandbox.slot()?;
         let sources = OutputSources {
@@ -620,7 +632,7 @@ impl<'a> SlotSupervisor<'a> {
             staged: &self.sandbox.staged,
             umask: self.umask,
         };
-        match collect_outputs::collect(sources, run, &finished.reason, saved) {
+        match collect_outputs::collect(sources, run, &finished.reason, checkpoint_files) {
             Ok(collected) => {
                 finished.outputs = collected.outputs;
                 finished.dropped_files = collected.dropped;
@@ -688,7 +700,7 @@ impl<'a> SlotSupervisor<'a> {
                     self.remove_queued(run_id, ExitReason::Recalled)?
                 }
                 (ToSupervisor::DropIdleCopies, _) => {
-                    self.store.note_full_disk();
+                    self.store.record_if_disk_full();
                     self.sandbox.drop_idle_copies()?;
                     self.report_copies();
                     self.flush()?;

@@ -155,7 +155,7 @@ impl SlotTrees {
         for _ in 0..older_tree_count {
             if self.idle.len() > IDLE_MAX || total_bytes(&self.idle) > bytes_max {
                 let name = CString::new(self.idle.remove(0).digest.to_string())?;
-                remove_tree::remove_at(open_idle(dirs.slot)?.as_fd(), &name)?;
+                remove_tree::remove_at(open_idle_dir(dirs.slot)?.as_fd(), &name)?;
             }
         }
         Ok(())
@@ -171,11 +171,13 @@ impl SlotTrees {
 impl SlotTree {
     /// Moves an idle tree into the sandbox. If the tree has changed, deletes it and returns `None`.
     fn move_in(mut self, dirs: TreeDirectories<'_>) -> io::Result<Option<Self>> {
-        let (idle, idle_name) = (open_idle(dirs.slot)?, self.digest.to_string());
+        let (idle_dir, idle_name) = (open_idle_dir(dirs.slot)?, self.digest.to_string());
         let TreeEntry { name, stamp } = &mut self.entries[0];
-        let is_same = read_stamp(idle.as_fd(), idle_name.as_bytes())
+        let is_root_unchanged = read_stamp(idle_dir.as_fd(), idle_name.as_bytes())
             .is_ok_and(|current_stamp| current_stamp == *stamp);
-        if is_same && rename(idle.as_fd(), idle_name.as_bytes(), dirs.work, name).is_ok() {
+        if is_root_unchanged
+            && rename(idle_dir.as_fd(), idle_name.as_bytes(), dirs.work, name).is_ok()
+        {
             // The move has changed the root's ctime, so renew its stamp before checking all
             // entries.
             *stamp = read_stamp(dirs.work, name)?;
@@ -189,11 +191,11 @@ impl SlotTree {
             rename(
                 dirs.work,
                 &self.entries[0].name,
-                idle.as_fd(),
+                idle_dir.as_fd(),
                 idle_name.as_bytes(),
             )?;
         }
-        remove_tree::remove_at(idle.as_fd(), &CString::new(idle_name)?)?;
+        remove_tree::remove_at(idle_dir.as_fd(), &CString::new(idle_name)?)?;
         Ok(None)
     }
 
@@ -206,10 +208,10 @@ impl SlotTree {
         if self.entries.is_empty() || !directories.all(|entry| is_unchanged(dirs.work, entry)) {
             return Ok(None);
         }
-        let (idle, idle_name) = (open_idle(dirs.slot)?, self.digest.to_string());
+        let (idle_dir, idle_name) = (open_idle_dir(dirs.slot)?, self.digest.to_string());
         let TreeEntry { name, stamp } = &mut self.entries[0];
-        rename(dirs.work, name, idle.as_fd(), idle_name.as_bytes())?;
-        *stamp = read_stamp(idle.as_fd(), idle_name.as_bytes())?;
+        rename(dirs.work, name, idle_dir.as_fd(), idle_name.as_bytes())?;
+        *stamp = read_stamp(idle_dir.as_fd(), idle_name.as_bytes())?;
         Ok(Some(self))
     }
 }
@@ -242,7 +244,7 @@ fn read_stamp(dir: BorrowedFd<'_>, name: &[u8]) -> io::Result<FileStamp> {
 }
 
 /// Opens the directory of idle trees, recreating it if it is missing or a task has replaced it.
-fn open_idle(slot: BorrowedFd<'_>) -> io::Result<OwnedFd> {
+fn open_idle_dir(slot: BorrowedFd<'_>) -> io::Result<OwnedFd> {
     open_directory(slot, SLOT_TREES_DIR).or_else(|_| {
         remove_tree::remove_at(slot, SLOT_TREES_DIR)?;
         match rustix::fs::mkdirat(slot, SLOT_TREES_DIR, Mode::RWXU) {

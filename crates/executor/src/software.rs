@@ -162,26 +162,28 @@ impl SoftwareDir {
     /// Removes the oldest unused environments so that one more can be added.
     fn remove_unused(&self) {
         let entries = fs::read_dir(&self.path).into_iter().flatten().flatten();
-        let markers = entries.map(|entry| entry.path());
-        let markers = markers.filter(|path| path.extension() == Some(OsStr::new(COMPLETE)));
+        let complete_files = entries.map(|entry| entry.path());
+        let complete_files =
+            complete_files.filter(|path| path.extension() == Some(OsStr::new(COMPLETE)));
         let modified_time = |path: &PathBuf| {
             fs::metadata(path)
                 .and_then(|metadata| metadata.modified())
                 .ok()
         };
-        let mut markers: Vec<(Option<SystemTime>, PathBuf)> =
-            markers.map(|path| (modified_time(&path), path)).collect();
-        markers.sort();
-        let surplus = markers.len().saturating_sub(KEPT_MAX - 1);
-        for (_, marker) in markers.into_iter().take(surplus) {
+        let mut complete_files: Vec<(Option<SystemTime>, PathBuf)> = complete_files
+            .map(|path| (modified_time(&path), path))
+            .collect();
+        complete_files.sort();
+        let surplus = complete_files.len().saturating_sub(KEPT_MAX - 1);
+        for (_, complete_file) in complete_files.into_iter().take(surplus) {
             // Hold the lock until the whole environment is removed.
-            if let Ok(lock) = open_lock(&marker, USE_LOCK)
+            if let Ok(lock) = open_lock(&complete_file, USE_LOCK)
                 && flock(&lock, FlockOperation::NonBlockingLockExclusive).is_ok()
-                && fs::remove_file(&marker).is_ok()
+                && fs::remove_file(&complete_file).is_ok()
             {
                 // Ignore errors, because leftovers are removed before the environment is unpacked
                 // again.
-                let _ = remove_tree(&marker.with_extension(""));
+                let _ = remove_tree(&complete_file.with_extension(""));
             }
         }
     }
@@ -266,13 +268,13 @@ impl Software {
             Software::Environment(path) => (SHELL, ACTIVATE_SCRIPT, path),
             Software::Image(path) => (SHELL, RUN_IN_IMAGE_SCRIPT, path),
         };
-        let start = [
+        let wrapper = [
             shell.as_bytes(),
             b"-c",
             script.as_bytes(),
             path.as_os_str().as_bytes(),
         ];
-        start.into_iter().map(Cow::Borrowed).chain(args).collect()
+        wrapper.into_iter().map(Cow::Borrowed).chain(args).collect()
     }
 }
 
@@ -290,12 +292,12 @@ fn unpack_into(
     let contents = store
         .open_object(digest)
         .map_err(|error| to_exit_reason(&error))?;
-    let top = RelPath::new(HERE).map_err(|error| to_exit_reason(&error))?;
-    let limits = RunSpec {
+    let current_dir = RelPath::new(HERE).map_err(|error| to_exit_reason(&error))?;
+    let unlimited_spec = RunSpec {
         files_max: u64::MAX,
         ..RunSpec::new(0, Argv::default())
     };
-    let unpacker = Unpacker::new(directory.as_fd(), &top, &limits);
+    let unpacker = Unpacker::new(directory.as_fd(), &current_dir, &unlimited_spec);
     let unpacked = unpacker.unpack(contents, digest);
     let unpacked = unpacked.map_err(|error| unpacking_failure(store, input, error))?;
     for directory_attributes in unpacked.directories.iter().rev() {
@@ -321,10 +323,12 @@ fn open_lock(environment_dir: &Path, extension: &str) -> io::Result<File> {
 
 /// Returns whether a file is an Apptainer or Singularity image rather than an archive.
 fn is_image(file: File) -> io::Result<bool> {
-    let mut start = Vec::new();
-    file.take(64).read_to_end(&mut start)?;
-    let has_magic = start.windows(SIF_MAGIC.len()).any(|part| part == SIF_MAGIC);
-    Ok(has_magic || start.starts_with(SQUASHFS_MAGIC))
+    let mut header = Vec::new();
+    file.take(64).read_to_end(&mut header)?;
+    let has_magic = header
+        .windows(SIF_MAGIC.len())
+        .any(|part| part == SIF_MAGIC);
+    Ok(has_magic || header.starts_with(SQUASHFS_MAGIC))
 }
 
 const CONDA_UNPACK: &str = "bin/conda-unpack";

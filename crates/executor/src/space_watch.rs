@@ -13,7 +13,7 @@ use muster_proto::{Span, Time};
 pub(super) struct SpaceWatch {
     /// When the next measurement is due.
     pub next_check: Time,
-    last: Option<DiskSpace>,
+    last_sample: Option<DiskSpace>,
     /// The decrease in free space between the last two measurements.
     last_decrease_bytes: u64,
     /// The highest free space measured during this run.
@@ -34,7 +34,7 @@ impl SpaceWatch {
 
     /// Returns whether free space is low, and two more decreases like the last one would use it up.
     pub fn is_running_out(&self) -> bool {
-        self.last.is_some_and(|space| {
+        self.last_sample.is_some_and(|space| {
             space.is_short() && space.free_bytes <= 2 * self.last_decrease_bytes
         })
     }
@@ -58,9 +58,13 @@ impl SpaceWatch {
     /// Records a measurement. Returns true if space was running out and has now increased, which
     /// suggests that the disk filled up in between.
     pub fn add(&mut self, now: Time, space: DiskSpace) -> bool {
-        let (free_before, free) = (self.last.unwrap_or(space).free_bytes, space.free_bytes);
+        let (free_before, free) = (
+            self.last_sample.unwrap_or(space).free_bytes,
+            space.free_bytes,
+        );
         let has_recovered = self.is_running_out() && free > free_before;
-        (self.last, self.last_decrease_bytes) = (Some(space), free_before.saturating_sub(free));
+        (self.last_sample, self.last_decrease_bytes) =
+            (Some(space), free_before.saturating_sub(free));
         self.free_bytes_max = self.free_bytes_max.max(free);
         self.has_shrunk |= space.is_short() || free < self.free_bytes_max / 2;
         // Measure again when the fastest possible writer could have filled the disk.

@@ -46,32 +46,32 @@ impl LowerTree {
 /// Attributes that change when a file is written, replaced or made executable.
 #[derive(Clone, Debug)]
 pub(super) struct FileStamp {
-    inode: (u64, u64),
+    device_and_inode: (u64, u64),
     mode: u32,
     bytes: i64,
     /// Seconds and nanoseconds.
-    modified: (i64, i64),
+    mtime: (i64, i64),
     /// `None` for a hard-linked file, because adding or removing any of its links also changes the
     /// ctime.
-    changed: Option<(i64, i64)>,
+    ctime: Option<(i64, i64)>,
 }
 
 impl FileStamp {
     pub fn of(stat: &Stat) -> Self {
-        let changed = (stat.st_ctime, stat.st_ctime_nsec as i64);
+        let ctime = (stat.st_ctime, stat.st_ctime_nsec as i64);
         Self {
-            inode: (stat.st_dev, stat.st_ino),
+            device_and_inode: (stat.st_dev, stat.st_ino),
             mode: stat.st_mode,
             bytes: stat.st_size,
-            modified: (stat.st_mtime, stat.st_mtime_nsec as i64),
-            changed: (stat.st_nlink == 1).then_some(changed),
+            mtime: (stat.st_mtime, stat.st_mtime_nsec as i64),
+            ctime: (stat.st_nlink == 1).then_some(ctime),
         }
     }
 
     /// Returns a stamp that includes the ctime even if the file is hard-linked.
     pub fn with_ctime(stat: &Stat) -> Self {
         Self {
-            changed: Some((stat.st_ctime, stat.st_ctime_nsec as i64)),
+            ctime: Some((stat.st_ctime, stat.st_ctime_nsec as i64)),
             ..Self::of(stat)
         }
     }
@@ -83,9 +83,10 @@ impl FileStamp {
 
 impl PartialEq for FileStamp {
     fn eq(&self, other: &Self) -> bool {
-        let attributes = |stamp: &Self| (stamp.inode, stamp.mode, stamp.bytes, stamp.modified);
-        let changed = self.changed.zip(other.changed);
-        attributes(self) == attributes(other) && changed.is_none_or(|(left, right)| left == right)
+        let attributes =
+            |stamp: &Self| (stamp.device_and_inode, stamp.mode, stamp.bytes, stamp.mtime);
+        let ctimes = self.ctime.zip(other.ctime);
+        attributes(self) == attributes(other) && ctimes.is_none_or(|(left, right)| left == right)
     }
 }
 
@@ -109,7 +110,7 @@ impl StagedFiles {
     pub fn sizes_by_inode(&self) -> HashMap<u64, u64> {
         let stamps = self.inputs.values();
         stamps
-            .map(|stamp| (stamp.inode.1, stamp.bytes as u64))
+            .map(|stamp| (stamp.device_and_inode.1, stamp.bytes as u64))
             .collect()
     }
 
@@ -189,10 +190,14 @@ impl StagedFiles {
         }
         // Ignore device and inode, because the overlay has its own device number. A write is still
         // detected by the ctime.
-        let inode = current_stamp.inode;
+        let device_and_inode = current_stamp.device_and_inode;
         (self.find_in_trees(name)).is_some_and(|lower| {
             let lower = FileStamp::of(&lower);
-            current_stamp == FileStamp { inode, ..lower }
+            current_stamp
+                == FileStamp {
+                    device_and_inode,
+                    ..lower
+                }
         })
     }
 }

@@ -22,7 +22,7 @@ use super::sys::{self, ProcessSettings};
 /// Starts programs, one at a time, without copying this process or its page tables.
 pub(super) struct ProgramStarter {
     /// The number of the slot, counted from 1.
-    slot: String,
+    slot_number: String,
     slot_dir: PathBuf,
     /// The stack that the child uses until it calls `execve`. The element type gives it its
     /// alignment.
@@ -55,7 +55,7 @@ impl ProgramStarter {
             Confinement::Subreaper => None,
         };
         Self {
-            slot: (slot + 1).to_string(),
+            slot_number: (slot + 1).to_string(),
             slot_dir: slot_dir.into(),
             stack: vec![0; STACK_BYTES / size_of::<u128>()],
             signal_scope,
@@ -111,10 +111,10 @@ impl ProgramStarter {
         }
         // Skip the separate signal ruleset if the file restriction already covers signals, because
         // a second Landlock ruleset would forbid moving files between directories.
-        let has_scope = restriction
+        let restricts_signals = restriction
             .as_ref()
             .is_some_and(Restriction::scopes_signals);
-        let limits = run.in_place.as_ref().map(|run| run.place.limits.as_slice());
+        let rlimits = run.in_place.as_ref().map(|run| run.place.limits.as_slice());
         let settings = ProcessSettings {
             // Only an unrestricted run in the user's directory has to change directory here. A
             // sandbox is already the current directory, and applying a file access restriction
@@ -125,11 +125,11 @@ impl ProgramStarter {
             streams: streams
                 .each_ref()
                 .map(|stream| stream.as_ref().map(AsFd::as_fd)),
-            limits: limits.unwrap_or_default(),
+            limits: rlimits.unwrap_or_default(),
             signal_scope: self
                 .signal_scope
                 .as_ref()
-                .filter(|_| !has_scope)
+                .filter(|_| !restricts_signals)
                 .map(AsFd::as_fd),
         };
         let result = Self::execute(&mut self.stack, &program, &args, &variables, &settings);
@@ -155,7 +155,7 @@ impl ProgramStarter {
     fn expand_arguments<'a>(&self, run: &'a RunSpec) -> Vec<Cow<'a, [u8]>> {
         let args = run.program().iter().map(|arg| {
             if arg.contains(SLOT_MARK) {
-                Cow::Owned(os_text::decode(&arg.replace(SLOT_MARK, &self.slot)).into_owned())
+                Cow::Owned(os_text::decode(&arg.replace(SLOT_MARK, &self.slot_number)).into_owned())
             } else {
                 os_text::decode(arg)
             }
@@ -249,13 +249,13 @@ impl ProgramStarter {
 /// redirection.
 fn open_streams(dir: BorrowedFd<'_>, paths: &[String]) -> Result<[Option<OwnedFd>; 3], ExitReason> {
     let mut streams = [None, None, None];
-    for (number, path) in paths
+    for (fd_number, path) in paths
         .iter()
         .enumerate()
         .take(3)
         .filter(|(_, path)| !path.is_empty())
     {
-        let access = match number {
+        let access = match fd_number {
             0 => OFlags::RDONLY,
             _ => OFlags::WRONLY | OFlags::APPEND,
         };
@@ -264,7 +264,7 @@ fn open_streams(dir: BorrowedFd<'_>, paths: &[String]) -> Result<[Option<OwnedFd
         let bytes = os_text::decode(path);
         let opened = rustix::fs::openat(dir, &*bytes, flags, Mode::empty()).and_then(|stream| {
             rustix::fs::fcntl_setfl(&stream, access)?;
-            if number == 0
+            if fd_number == 0
                 && let Some(position) = path.strip_prefix("/proc/").and_then(read_file_offset)
             {
                 // The path names another process's descriptor, so continue at that process's file
@@ -273,7 +273,7 @@ fn open_streams(dir: BorrowedFd<'_>, paths: &[String]) -> Result<[Option<OwnedFd
             }
             Ok(stream)
         });
-        streams[number] = Some(opened.map_err(|errno| start_failure(&errno.into()))?);
+        streams[fd_number] = Some(opened.map_err(|errno| start_failure(&errno.into()))?);
     }
     Ok(streams)
 }

@@ -208,10 +208,10 @@ impl StreamFile {
         // Reset the flags, because the task shares this open file and may have changed them.
         rustix::fs::fcntl_setfl(&self.file, OFlags::APPEND)?;
         let mut tail = vec![0; bytes.min(run.tail_bytes_max as u64) as usize];
-        let head_bytes = bytes - tail.len() as u64;
-        self.file.read_exact_at(&mut tail, head_bytes)?;
-        let is_excessive = is_too_long(bytes, run, slot)?;
-        let file = if head_bytes == 0 || is_excessive {
+        let bytes_before_tail = bytes - tail.len() as u64;
+        self.file.read_exact_at(&mut tail, bytes_before_tail)?;
+        let is_over_limit = is_too_long(bytes, run, slot)?;
+        let file = if bytes_before_tail == 0 || is_over_limit {
             // Do not store a stream that is over the limit. It may be a huge sparse file that takes
             // very long to read.
             Ok(None)
@@ -220,7 +220,7 @@ impl StreamFile {
         };
         // Reuse the file only if its whole contents fit in `tail`, the task has not tampered with
         // it, and it can be emptied.
-        let is_replaced = head_bytes > 0
+        let is_replaced = bytes_before_tail > 0
             || !self.is_unchanged(slot, &file_stat)
             || (bytes > 0 && rustix::fs::ftruncate(&self.file, 0).is_err());
         if is_replaced {
@@ -248,7 +248,7 @@ impl StreamFile {
         if self.is_unchanged(slot, file_stat) {
             // A task that runs as root may have made the file immutable.
             remove_tree::clear_immutable(self.file.as_fd());
-            return collect_outputs::adopt(store, slot, self.name.to_bytes(), file_stat);
+            return collect_outputs::move_into_store(store, slot, self.name.to_bytes(), file_stat);
         }
         let path = format!("/proc/self/fd/{}", self.file.as_raw_fd());
         let imported = store.import(path.as_ref());

@@ -213,10 +213,10 @@ extern "C" fn exec_child(args: *mut libc::c_void) -> i32 {
             let (resource, soft, hard) = *(*args).limits.add(index);
             set_limit(resource, soft, hard);
         }
-        for number in 0..3 {
-            let stream = (*args).streams[number];
+        for fd_number in 0..3 {
+            let stream = (*args).streams[fd_number];
             if stream != -1 {
-                libc::dup2(stream, number as i32);
+                libc::dup2(stream, fd_number as i32);
             }
         }
         let has_entered_dir = (*args).dir == -1 || libc::fchdir((*args).dir) == 0;
@@ -353,7 +353,7 @@ pub(super) fn reap(target: Option<Pid>, mode: WaitMode) -> io::Result<Reaped> {
 ///
 /// Forked children inherit the mask. Programs started through std get an empty mask.
 pub(super) fn block_signals() -> io::Result<()> {
-    let set = signal_set(&[
+    let blocked_signals = signal_set(&[
         libc::SIGCHLD,
         libc::SIGHUP,
         libc::SIGINT,
@@ -364,7 +364,7 @@ pub(super) fn block_signals() -> io::Result<()> {
         libc::SIGXCPU,
     ]);
     // SAFETY: the set is initialised, and a null pointer for the old mask is allowed.
-    match unsafe { libc::sigprocmask(libc::SIG_BLOCK, &set, std::ptr::null_mut()) } {
+    match unsafe { libc::sigprocmask(libc::SIG_BLOCK, &blocked_signals, std::ptr::null_mut()) } {
         -1 => Err(io::Error::last_os_error()),
         _ => Ok(()),
     }
@@ -497,15 +497,15 @@ pub(super) fn take_sigterm_sender() -> Option<i32> {
 /// Pins this process to the CPUs in `processors`. An empty list restores the parent process's
 /// affinity, which is the affinity of the batch job.
 pub(super) fn set_cpu_affinity(processors: &[u32]) -> io::Result<()> {
-    let mut set = if processors.is_empty() {
+    let mut cpu_set = if processors.is_empty() {
         rustix::thread::sched_getaffinity(rustix::process::getppid())?
     } else {
         CpuSet::new()
     };
     processors
         .iter()
-        .for_each(|processor| set.set(*processor as usize));
-    Ok(sched_setaffinity(None, &set)?)
+        .for_each(|processor| cpu_set.set(*processor as usize));
+    Ok(sched_setaffinity(None, &cpu_set)?)
 }
 
 /// Maps one user and one group into this process's newly created user namespace.

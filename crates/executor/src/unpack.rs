@@ -118,8 +118,8 @@ impl<'a> Unpacker<'a> {
             hasher: blake3::Hasher::new(),
         };
         let mut reader = BufReader::with_capacity(BUFFER_BYTES, hashing_reader);
-        let start = reader.fill_buf().map_err(UnpackError::Disk)?;
-        let result = match start {
+        let first_bytes = reader.fill_buf().map_err(UnpackError::Disk)?;
+        let result = match first_bytes {
             // The gzip magic number.
             [0x1f, 0x8b, ..] => self.unpack_entries(MultiGzDecoder::new(&mut reader)),
             _ => self.unpack_entries(&mut reader),
@@ -144,13 +144,13 @@ impl<'a> Unpacker<'a> {
             if kind.is_gnu_longname() {
                 extensions.name = Some(read_extension(&mut entry)?);
             } else if kind.is_gnu_longlink() {
-                extensions.link = Some(read_extension(&mut entry)?);
+                extensions.link_target = Some(read_extension(&mut entry)?);
             } else if kind.is_pax_local_extensions() {
                 extensions.read(&mut entry)?;
             } else if !kind.is_pax_global_extensions() {
                 let EntryExtensions {
                     name,
-                    link,
+                    link_target,
                     modified_ns,
                 } = std::mem::take(&mut extensions);
                 let header = entry.header();
@@ -164,9 +164,13 @@ impl<'a> Unpacker<'a> {
                     modified_ns: modified_ns.unwrap_or(seconds.saturating_mul(1_000_000_000)),
                 };
                 let name = name.unwrap_or_else(|| header.path_bytes().into_owned());
-                let header_link = || header.link_name_bytes().map(|link| link.into_owned());
-                let link = link.or_else(header_link).unwrap_or_default();
-                self.unpack_entry(&mut entry, &name, &link, attributes)?;
+                let header_link = || {
+                    header
+                        .link_name_bytes()
+                        .map(|link_target| link_target.into_owned())
+                };
+                let link_target = link_target.or_else(header_link).unwrap_or_default();
+                self.unpack_entry(&mut entry, &name, &link_target, attributes)?;
             }
         }
         Ok(())
@@ -176,7 +180,7 @@ impl<'a> Unpacker<'a> {
         &mut self,
         entry: &mut tar::Entry<'_, impl Read>,
         name: &[u8],
-        link: &[u8],
+        link_target: &[u8],
         attributes: FileAttributes,
     ) -> Result<(), UnpackError> {
         let Some(name) = self.sandbox_path(name)? else {
@@ -199,9 +203,11 @@ impl<'a> Unpacker<'a> {
         } else if kind.is_file() || kind.is_contiguous() {
             self.write_file(entry, &name, attributes)?;
         } else if kind.is_symlink() {
-            self.create_symlink(&name, link, attributes)?;
+            self.create_symlink(&name, link_target, attributes)?;
         } else if kind.is_hard_link() {
-            let target = self.sandbox_path(link)?.ok_or(ArchiveFault::LeadsOut)?;
+            let target = self
+                .sandbox_path(link_target)?
+                .ok_or(ArchiveFault::LeadsOut)?;
             let target = (self.select)(target).ok_or(ArchiveFault::Irregular)?;
             self.create_hard_link(&name, &target)?;
         } else {
@@ -369,7 +375,7 @@ impl<'a> Unpacker<'a> {
 #[derive(Default)]
 struct EntryExtensions {
     name: Option<Vec<u8>>,
-    link: Option<Vec<u8>>,
+    link_target: Option<Vec<u8>>,
     modified_ns: Option<i64>,
 }
 
@@ -380,7 +386,7 @@ impl EntryExtensions {
             let extension = extension.map_err(malformed)?;
             match extension.key_bytes() {
                 b"path" => self.name = Some(extension.value_bytes().to_vec()),
-                b"linkpath" => self.link = Some(extension.value_bytes().to_vec()),
+                b"linkpath" => self.link_target = Some(extension.value_bytes().to_vec()),
                 b"mtime" => self.modified_ns = archive::parse_time(extension.value_bytes()),
                 // Reject PAX sizes as unsupported (`Irregular`). Only files of 8 GiB or more need
                 // them.

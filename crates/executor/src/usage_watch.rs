@@ -79,8 +79,8 @@ impl UsageWatch {
         if measured > limit {
             // Measure again with proportional set sizes, because summing resident sizes counts
             // shared pages once per process.
-            let shares = processes.iter().map(|process| proportional_bytes(*process));
-            measured = shares.sum();
+            let proportional_sizes = processes.iter().map(|process| proportional_bytes(*process));
+            measured = proportional_sizes.sum();
         }
         self.peak_bytes = self.peak_bytes.max(measured);
         if self.has_cgroup_limit {
@@ -126,8 +126,8 @@ fn page_bytes() -> u64 {
 /// Returns the proportional set size (PSS) of a process, or its resident set size if PSS is
 /// unavailable.
 fn proportional_bytes(process: Pid) -> u64 {
-    let share = read_kilobytes(process, "smaps_rollup", "Pss:");
-    share.map_or_else(|| resident_bytes(process), |share| share << 10)
+    let pss_kib = read_kilobytes(process, "smaps_rollup", "Pss:");
+    pss_kib.map_or_else(|| resident_bytes(process), |pss_kib| pss_kib << 10)
 }
 
 /// Returns the value of `key`, in KiB, from the process's `/proc` file named `file`.

@@ -21,11 +21,11 @@ use super::real_run::{run_tasks, wait_for_slots};
 use super::workload_files::{self, StagedWorkload};
 
 /// Measures the parameters with a federation in `dir`. The worker restart time is measured only if
-/// `has_losses` is set, and is zero otherwise.
+/// `measures_restart` is set, and is zero otherwise.
 ///
 /// # Errors
 /// Fails if the federation does not start or the connection to its master is permanently lost.
-pub async fn measure(dir: &Path, has_losses: bool) -> Result<HostParameters, CommandError> {
+pub async fn measure(dir: &Path, measures_restart: bool) -> Result<HostParameters, CommandError> {
     let dir = dir.join("calibration");
     let plan = FederationPlan {
         sites: 1,
@@ -56,7 +56,7 @@ pub async fn measure(dir: &Path, has_losses: bool) -> Result<HostParameters, Com
         )
         .await?,
         // The time until a killed worker runs tasks again.
-        back_us: if has_losses {
+        back_us: if measures_restart {
             worker_restart_us(&federation).await?
         } else {
             0

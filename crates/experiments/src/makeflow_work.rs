@@ -8,7 +8,7 @@ use muster_engine::makeflow::{Language, default_log, read_workflow};
 use muster_proto::Span;
 use muster_proto::diagnostic::CommandError;
 use muster_sim::scenario::{
-    FoundJob, JobKind, ListedTask, NamedFile, TaskNames, category_name, write_table,
+    JobKind, ListedTask, NamedFile, ParsedJob, TaskNames, category_name, write_table,
 };
 use muster_workflow::makeflow::log::run_times;
 use muster_workflow::makeflow::{Action, Graph, Makeflow, Rule, RuleFile};
@@ -45,7 +45,7 @@ pub fn read_as_table(path: &Path) -> Result<String, CommandError> {
     })))
 }
 
-/// Converts each rule into a `FoundJob`, the simulator's description of one task. `run_us` returns
+/// Converts each rule into a `ParsedJob`, the simulator's description of one task. `run_us` returns
 /// a rule's run time in microseconds, given the rule's index.
 ///
 /// File sizes come from the workflow's `.SIZE` directives, or else from the files next to `path`.
@@ -54,7 +54,7 @@ pub fn jobs_of(
     makeflow: &Makeflow,
     graph: &Graph,
     run_us: impl Fn(u32) -> Option<u64>,
-) -> Vec<FoundJob> {
+) -> Vec<ParsedJob> {
     let dir = path.parent().unwrap_or(Path::new("."));
     let files = Vec::from_iter((0..).zip(makeflow.files.iter()).map(|(number, name)| {
         let entries = walkdir::WalkDir::new(dir.join(name)).into_iter().flatten();
@@ -81,7 +81,7 @@ pub fn jobs_of(
     };
     let job = |(number, rule): (u32, &Rule)| {
         let (resources, run_time_us) = (makeflow.resources(rule), run_us(number));
-        FoundJob {
+        ParsedJob {
             kind: JobKind {
                 category: rule.category.to_string(),
                 cores: resources.cores.unwrap_or(1).clamp(1, 10_000) as u32,

@@ -58,13 +58,13 @@ impl ManyWorkers {
         let dir = tempfile::tempdir_in(dir).map_err(SystemError)?;
         let commands = BenchCommands::new(dir.path()).map_err(SystemError)?;
         let start = |arguments: &str| {
-            let line = format!("{arguments} --keys {KEYS} --share none");
+            let command_line = format!("{arguments} --keys {KEYS} --share none");
             let (daemon, address) = commands
-                .listen(&line, (SIMULATED_HOST, 0).into())
+                .listen(&command_line, (SIMULATED_HOST, 0).into())
                 .map_err(SystemError)?;
             Ok::<_, SystemError>(ParentProcess {
                 daemon,
-                command_line: line,
+                command_line,
                 address,
                 workers: 0,
             })
@@ -106,15 +106,16 @@ impl ManyWorkers {
             // Divide evenly. For example, with 10 workers and 3 foremen, sites 1 to 3 get 4, 3 and
             // 3 workers.
             parent.workers = (count + foremen - site) / foremen.max(1);
-            for first in (0..parent.workers).step_by(workers_per_process as usize) {
-                let line = format!(
-                    "bench workers {} site{site} {first} {}",
+            for first_worker in (0..parent.workers).step_by(workers_per_process as usize) {
+                let command_line = format!(
+                    "bench workers {} site{site} {first_worker} {}",
                     parent.address,
-                    workers_per_process.min(parent.workers - first)
+                    workers_per_process.min(parent.workers - first_worker)
                 );
                 self.worker_processes
-                    .push(self.commands.start(&line).map_err(SystemError)?);
-                sleep(START_INTERVAL * workers_per_process.min(parent.workers - first)).await;
+                    .push(self.commands.start(&command_line).map_err(SystemError)?);
+                sleep(START_INTERVAL * workers_per_process.min(parent.workers - first_worker))
+                    .await;
             }
         }
         self.parents[0].workers = count;

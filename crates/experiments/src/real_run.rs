@@ -54,13 +54,18 @@ pub async fn run(
         }
         std::future::pending().await
     };
-    let (makespan, results) = tokio::select! {
+    let (makespan, success_count) = tokio::select! {
         ended = run_tasks(client, &staged.tasks, clock) => ended?,
         never = kill_workers => never,
     };
     let status = client.status().await?;
     federation.stop().await;
-    Ok(summarize_run(&status, &traffic_before, makespan, results))
+    Ok(summarize_run(
+        &status,
+        &traffic_before,
+        makespan,
+        success_count,
+    ))
 }
 
 /// Path of the event log that [`at_site`] writes, relative to its `dir` argument.
@@ -132,13 +137,13 @@ pub async fn run_layers(
                 .await?,
         );
     }
-    let results = await_successes(client, submitted).await?.len() as u64;
+    let success_count = await_successes(client, submitted).await?.len() as u64;
     let makespan = Span(clock.now().0);
     Ok(summarize_run(
         &client.status().await?,
         &traffic_before,
         makespan,
-        results,
+        success_count,
     ))
 }
 
@@ -194,13 +199,13 @@ pub async fn run_tasks(
     let start = clock.now();
     let submitted = client.submit(&tasks.template, tasks.bodies.clone()).await?;
     let mut watch = OutcomeWatch::of(client, submitted);
-    let mut done = 0;
+    let mut success_count = 0;
     while let Some(outcomes) = watch.next_outcomes().await? {
-        done += outcomes.iter().filter(|outcome| outcome.is_done()).count() as u64;
+        success_count += outcomes.iter().filter(|outcome| outcome.is_done()).count() as u64;
         let task_ids: Vec<TaskId> = outcomes.iter().map(|outcome| outcome.task).collect();
         client.mark_delivered(&task_ids).await?;
     }
-    Ok((clock.now().since(start), done))
+    Ok((clock.now().since(start), success_count))
 }
 
 /// Returns the traffic of the master's links with its foremen.
@@ -222,7 +227,7 @@ fn summarize_run(
     status: &StatusReply,
     traffic_before: &[LinkTraffic],
     makespan: Span,
-    results: u64,
+    success_count: u64,
 ) -> RunSummary {
     let tasks = &status.tasks;
     // Subtract the traffic from before the workload, such as path MTU probes.
@@ -235,9 +240,9 @@ fn summarize_run(
         makespan_s: makespan.as_secs_f64(),
         tasks: tasks.submitted,
         attempts: tasks.attempts,
-        results,
+        results: success_count,
         // `accounted` is the number of tasks that have an outcome.
-        failed: tasks.accounted.saturating_sub(results),
+        failed: tasks.accounted.saturating_sub(success_count),
         losses: status.losses.iter().map(|(_, count)| count).sum(),
         links,
         ..RunSummary::default()

@@ -125,23 +125,23 @@ impl CostMeter {
     }
 
     /// Measures the cost per task when tasks finish one at a time. A first round of tasks staggers
-    /// the workers' end times. In the following rounds, each task sleeps for `length`.
+    /// the workers' end times. In the following rounds, each task sleeps for `run_time`.
     ///
     /// Returns the slot utilisation from the submit until the last task started.
-    pub async fn measure_tasks(&mut self, length: Span) -> Result<f64, CommandError> {
+    pub async fn measure_tasks(&mut self, run_time: Span) -> Result<f64, CommandError> {
         let (phase, start_ms, workers) = (self.begin_phase(), wall_ms(), u64::from(self.workers));
-        let rounds = (TASK_PHASE_MIN.0 / length.0)
+        let rounds = (TASK_PHASE_MIN.0 / run_time.0)
             .min(TASKS_MAX / workers)
             .max(2);
         let mut submitted = self
             .submit(
                 (1..=workers)
-                    .map(|n| sleep_task(Span(length.0 * n / workers)))
+                    .map(|n| sleep_task(Span(run_time.0 * n / workers)))
                     .collect(),
             )
             .await?;
         submitted.extend(
-            self.submit(vec![sleep_task(length); (rounds * workers) as usize])
+            self.submit(vec![sleep_task(run_time); (rounds * workers) as usize])
                 .await?,
         );
         // Each task's `start..end`, in milliseconds since 1970.
@@ -149,8 +149,8 @@ impl CostMeter {
         let mut peak_bytes = [0.0_f64; 3];
         let watch_memory = async {
             loop {
-                let now = self.federation.resident_bytes();
-                peak_bytes = std::array::from_fn(|role| peak_bytes[role].max(now[role]));
+                let current_bytes = self.federation.resident_bytes();
+                peak_bytes = std::array::from_fn(|role| peak_bytes[role].max(current_bytes[role]));
                 sleep(Duration::from_secs(1)).await;
             }
         };
@@ -311,7 +311,7 @@ impl CostMeter {
         // `phase.0` is a clock that started with the phase, and `phase.1` holds each role's CPU
         // seconds at that time.
         let connection_s = Span(phase.0.now().0).as_secs_f64() * f64::from(self.workers);
-        for ((role, now), before) in self
+        for ((role, cpu_s), cpu_s_before) in self
             .roles
             .iter_mut()
             .zip(self.federation.cpu_seconds())
@@ -319,19 +319,19 @@ impl CostMeter {
         {
             record(
                 role,
-                (1e6 * (now - before) - connection_s * role.connection_us).max(0.0) / items,
+                (1e6 * (cpu_s - cpu_s_before) - connection_s * role.connection_us).max(0.0) / items,
             );
         }
     }
 
     fn record_memory(&mut self, items: u32, record: fn(&mut RoleCosts, f64)) {
-        for ((role, now), before) in self
+        for ((role, bytes), bytes_before) in self
             .roles
             .iter_mut()
             .zip(self.federation.resident_bytes())
             .zip(self.baseline_bytes)
         {
-            record(role, (now - before).max(0.0) / f64::from(items));
+            record(role, (bytes - bytes_before).max(0.0) / f64::from(items));
         }
     }
 }
@@ -347,8 +347,8 @@ pub async fn measure_slow_master(dir: &Path) -> Result<SlowMaster, CommandError>
     meter.measure_tasks(Span::secs(3)).await?;
     meter.federation.slow_master_down().map_err(SystemError)?;
     let Phase(clock, before) = meter.begin_phase();
-    let lengths = (0..SATURATING_TASKS).map(|n| Span::millis(250 + n % 100));
-    meter.run(lengths.map(sleep_task).collect()).await?;
+    let run_times = (0..SATURATING_TASKS).map(|n| Span::millis(250 + n % 100));
+    meter.run(run_times.map(sleep_task).collect()).await?;
     let used_us = 1e6 * (meter.federation.cpu_seconds()[0] - before[0]);
     let speed = (used_us / clock.now().0 as f64).max(0.01);
     let message_us = (used_us / SATURATING_TASKS as f64 - meter.roles[0].batch_task_us) / 2.0;
@@ -360,9 +360,9 @@ pub async fn measure_slow_master(dir: &Path) -> Result<SlowMaster, CommandError>
     Ok(SlowMaster { costs, speed })
 }
 
-fn sleep_task(length: Span) -> TaskBody {
+fn sleep_task(run_time: Span) -> TaskBody {
     TaskBody {
-        argv: Argv::new(&["/bin/sleep", &length.as_secs_f64().to_string()]).unwrap_or_default(),
+        argv: Argv::new(&["/bin/sleep", &run_time.as_secs_f64().to_string()]).unwrap_or_default(),
         ..TaskBody::default()
     }
 }

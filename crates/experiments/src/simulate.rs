@@ -17,7 +17,7 @@ pub struct Simulation {
     /// The name shown in reports.
     pub name: String,
     pub scenario: Scenario,
-    pub set: Vec<Override>,
+    pub overrides: Vec<Override>,
 }
 
 /// The seeds to run each simulation with, and whether reports include a row per task.
@@ -51,7 +51,7 @@ pub fn simulate_all(
     repeats: Repeats,
     mut on_report: impl FnMut(&RunReport) -> Result<(), CommandError>,
 ) -> Result<Vec<Vec<RunReport>>, CommandError> {
-    let (seeds, next) = (repeats.seeds as usize, &AtomicUsize::new(0));
+    let (seeds, next_run_index) = (repeats.seeds as usize, &AtomicUsize::new(0));
     let bytes_max = simulations
         .iter()
         .map(|simulation| expected_bytes(&simulation.scenario, repeats))
@@ -67,7 +67,7 @@ pub fn simulate_all(
                 loop {
                     // With 3 seeds, runs 0 to 2 belong to the first simulation, 3 to 5 to the
                     // second, and so on.
-                    let run_index = next.fetch_add(1, Ordering::Relaxed);
+                    let run_index = next_run_index.fetch_add(1, Ordering::Relaxed);
                     let Some(simulation) = simulations.get(run_index / seeds) else {
                         return;
                     };
@@ -79,7 +79,7 @@ pub fn simulate_all(
                                 &simulation.name,
                                 &simulation.scenario,
                                 seed,
-                                &simulation.set,
+                                &simulation.overrides,
                                 repeats.lists_tasks,
                             ),
                         ))
@@ -125,7 +125,7 @@ pub fn simulate_scenario(
     let options = RunOptions {
         name: name.to_owned(),
         seed,
-        set: overrides
+        overrides: overrides
             .iter()
             .map(|(key, value)| format!("{key}={value}"))
             .collect(),
@@ -134,7 +134,7 @@ pub fn simulate_scenario(
         placement: None,
     };
     let overrides_text: String = options
-        .set
+        .overrides
         .iter()
         .map(|overrides| format!(" {overrides}"))
         .collect();

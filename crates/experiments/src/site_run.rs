@@ -131,7 +131,7 @@ impl Sites<'_> {
                 "worker {parent} --site {site} --name {name} --state-dir {name} --share none --listen {LOOPBACK} {size}"
             ))?);
         }
-        let Some(managed_pool) = &pool.kept else {
+        let Some(managed_pool) = &pool.on_demand else {
             return Ok(());
         };
         let script = self

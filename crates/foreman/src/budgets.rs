@@ -37,7 +37,7 @@ impl Foreman {
     /// Finds the budgets that are spent, and returns the unstarted tasks that they cover to the
     /// parents. Schedules the next check for when another budget could be spent.
     pub(crate) fn check_budgets(&mut self, now: Time) {
-        if self.policy.rules.budgets.is_empty() && self.policy.spent.is_empty() {
+        if self.policy.rules.budgets.is_empty() && self.policy.spent_budgets.is_empty() {
             return;
         }
         if now < self.budget_timer.next_check_allowed {
@@ -48,7 +48,7 @@ impl Foreman {
             }
             return;
         }
-        let (mut exhausted, mut times_until_spent) = (Vec::new(), Vec::new());
+        let (mut spent_budgets, mut times_until_spent) = (Vec::new(), Vec::new());
         for budget in &self.policy.rules.budgets {
             let Some(Spending {
                 used,
@@ -58,7 +58,7 @@ impl Foreman {
                 continue;
             };
             if used >= budget.core_time {
-                exhausted.push(budget.clone());
+                spent_budgets.push(budget.clone());
             } else {
                 // For example, 8 remaining core hours last 2 hours at 4,000 millicores. If nothing
                 // runs, the division yields `None`.
@@ -78,8 +78,8 @@ impl Foreman {
             next_check_allowed: now + CHECK_INTERVAL_MIN,
             due: wait.map(|wait| now + wait),
         };
-        if exhausted != self.policy.spent {
-            self.policy.spent = exhausted;
+        if spent_budgets != self.policy.spent_budgets {
+            self.policy.spent_budgets = spent_budgets;
             // The set of tasks that may run here has changed. Tell the parents, let them retry the
             // tasks that this site refused, and recheck the tasks that the site already has.
             self.links.parents.request_update();
@@ -97,7 +97,11 @@ impl Foreman {
 
     /// Returns a warning for each budget that is at least 90% spent, for the peer at `link`. A
     /// parent is not shown other projects' budgets (guarantee F6).
-    pub(crate) fn budget_notes(&self, now: Time, link: LinkId) -> impl Iterator<Item = NoteKind> {
+    pub(crate) fn budget_warnings(
+        &self,
+        now: Time,
+        link: LinkId,
+    ) -> impl Iterator<Item = NoteKind> {
         let SiteRules {
             budgets, contact, ..
         } = &self.policy.rules;

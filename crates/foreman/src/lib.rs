@@ -77,12 +77,12 @@ use crate::attempts::recall::PendingRecalls;
 use crate::durable::journal::SpoolJournal;
 use crate::files::data_writes::SiteWrites;
 use crate::files::full_disk::DiskPressure;
-use crate::files::site_data::ForwardedData;
+use crate::files::site_data::ForwardedRequests;
 use crate::links::master_copies::MasterCopies;
 use crate::links::offers::ChildOffers;
 use crate::links::site_links::SiteLinks;
 use crate::links::site_rules::SitePolicy;
-use crate::views::activity::SiteReports;
+use crate::views::activity::ActivityReporter;
 
 /// An effect that the foreman asks its driver to perform.
 pub type Effect = Output<SpoolEvent, LocalRequest>;
@@ -115,9 +115,9 @@ pub struct Foreman {
     master_copies: MasterCopies,
     offers: ChildOffers,
     /// After a restart, tracks the workers that may still run tasks and have not sent an inventory.
-    awaited: Option<AwaitedInventories>,
+    awaited_inventories: Option<AwaitedInventories>,
     /// The end of the startup period. Masters and workers are expected to have reconnected by then.
-    settled_at: Time,
+    startup_ends_at: Time,
     reserves: reserves::SiteReserves,
     pools: PoolTracker,
 
@@ -128,7 +128,7 @@ pub struct Foreman {
 
     cache: Cache,
     disk: DiskPressure,
-    data_requests: ForwardedData,
+    data_requests: ForwardedRequests,
     writes: SiteWrites,
 
     queries: UserQueries,
@@ -137,7 +137,7 @@ pub struct Foreman {
     imported_usage: Vec<muster_proto::usage::UsageRow>,
     budget_timer: budgets::BudgetTimer,
     /// Activity reports. `None` if nothing displays them, as in simulations.
-    activity: Option<Box<SiteReports>>,
+    activity: Option<Box<ActivityReporter>>,
     /// Whether there is pending work for the next tick.
     needs_tick: bool,
 }
@@ -171,13 +171,13 @@ impl Foreman {
         let awaited = AwaitedInventories::new(lessees, now + SETTLE);
         Self {
             policy: SitePolicy::default(),
-            settled_at: now + SETTLE,
+            startup_ends_at: now + SETTLE,
             reserves: reserves::SiteReserves::restore(&spool.reserves, &mut cache),
             journal: SpoolJournal::new(spool, lsn),
             links: SiteLinks::default(),
             master_copies: MasterCopies::new(config.wall.at),
             offers: ChildOffers::default(),
-            awaited: (!awaited.is_over(now)).then_some(awaited),
+            awaited_inventories: (!awaited.is_over(now)).then_some(awaited),
             pools: PoolTracker::default(),
             leases: SiteLeases::new(config.seed),
             recalls: PendingRecalls::default(),
@@ -185,7 +185,7 @@ impl Foreman {
             job_ends: JobEnds::default(),
             cache,
             disk: DiskPressure::default(),
-            data_requests: ForwardedData::default(),
+            data_requests: ForwardedRequests::default(),
             writes: SiteWrites::default(),
             queries: UserQueries::default(),
             activity: None,
@@ -229,7 +229,7 @@ impl Foreman {
     /// Enables activity reports. `identity` is this foreman's identity.
     #[must_use]
     pub fn with_activity(mut self, identity: Peer) -> Self {
-        self.activity = Some(Box::new(SiteReports::new(identity)));
+        self.activity = Some(Box::new(ActivityReporter::new(identity)));
         self
     }
 
@@ -292,7 +292,7 @@ impl Machine for Foreman {
             .flatten()
             .min()
             .filter(|_| self.policy.is_open() && !self.offers.is_stalled());
-        let awaited = self.awaited.as_ref();
+        let awaited = self.awaited_inventories.as_ref();
         let restart =
             awaited.map(|awaited| awaited.deadline("the inventory after a restart is complete"));
         [

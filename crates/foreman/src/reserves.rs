@@ -190,7 +190,7 @@ impl Foreman {
     pub(crate) fn drop_reserve(&mut self, master: MasterId, out: &mut Vec<Effect>) {
         self.deactivate(master);
         if let Some(reserve) = self.reserves.by_master.remove(&master) {
-            reserve.inputs.release(&mut self.cache);
+            reserve.inputs.unpin_all(&mut self.cache);
             self.record_reserve(master, ReserveEvent::Dropped, out);
         }
     }

@@ -85,7 +85,7 @@ impl Foreman {
             }
             Input::Local(ForemanInput::Written(answer)) => {
                 // The write may have found that a cached file is missing from the store.
-                let missed = self.writes.missed_file(&answer);
+                let missed = self.writes.missing_file(&answer);
                 self.writes.answer(&mut self.cache, None, answer, out);
                 if let Some(digest) = missed {
                     self.route(now, Input::Missed { digest }, out);
@@ -341,7 +341,7 @@ impl Foreman {
             SiteAnswer {
                 demand,
                 children,
-                is_spent: self.policy.is_spent(),
+                is_spent: self.policy.is_site_budget_spent(),
             },
         ))));
     }
@@ -405,7 +405,7 @@ impl Foreman {
                 policy,
             );
         }
-        for master in journal.spool().masters.keys() {
+        for master in journal.spool().parent_by_master.keys() {
             policy.set_weight(&mut leases.sched, journal.spool(), *master);
         }
         site_rules::vacate_forbidden(leases, &mut self.cache, links, journal.spool(), policy);

@@ -14,9 +14,9 @@ impl Foreman {
     /// Finishes a turn by emitting the effects of its inputs.
     ///
     /// Each step runs after the steps that give it work, and frames are sent after the records that
-    /// they depend on. A step that creates work for an earlier step sets `needs_turn`.
+    /// they depend on. A step that creates work for an earlier step sets `needs_tick`.
     pub(crate) fn finish_turn(&mut self, now: Time, out: &mut Vec<Effect>) {
-        self.leases.needs_turn = false;
+        self.leases.needs_tick = false;
         // Step 7 sends two delayed reports: activity (what is running) and backlog (what is
         // queued). A tick normally starts both timers, and each timer causes another tick when it
         // expires, so the two would wake each other forever. To break the cycle, a tick caused only
@@ -71,7 +71,7 @@ impl Foreman {
         for (link, answer) in self.queries.take_answers(now, &self.links.children) {
             out.push(send_now(link, self.complete_answer(now, link, answer)));
         }
-        self.needs_tick = self.leases.needs_turn;
+        self.needs_tick = self.leases.needs_tick;
     }
 
     /// Tells the scheduler the time. This may begin or end a drain, a period in which a host gets
@@ -119,7 +119,7 @@ impl Foreman {
             journal,
             ..
         } = self;
-        let awaited = self.awaited.as_ref();
+        let awaited = self.awaited_inventories.as_ref();
         if !self.reserves.is_empty() {
             // Send cancellations first, because a restarted attempt may be assigned to the child at
             // which its previous run is being cancelled.
@@ -169,11 +169,11 @@ impl Foreman {
         );
         // Report ended batch jobs before the attempts that were lost with them, so that a master
         // knows the cause when it requeues the tasks.
-        for ended in self.job_ends.take_explained() {
+        for ended in self.job_ends.take_ready_reports() {
             job_ends::send_job_end(links, ended, out);
         }
         links.outbox.flush(journal.gates(), out);
-        links.parents.end_turn(journal.gates().recorded);
+        links.parents.note_reports_sent(journal.gates().recorded);
     }
 
     /// Sends the site's offer to the parents that do not have it.

@@ -69,9 +69,9 @@ impl Foreman {
             return;
         };
         let cost_of = |key| Some(RunCost::of(&leases.by_task.get(&key)?.assigned()?.template));
-        let mut entries = Vec::new();
+        let mut log_entries = Vec::new();
         if let Frame::Activity(Activity::Worker(activity)) = frame {
-            entries = ledger.meter.note_activity(now, worker, activity, cost_of);
+            log_entries = ledger.meter.note_activity(now, worker, activity, cost_of);
         } else if let Frame::Reports(frame) = frame {
             for report in &frame.reports {
                 let attempt = AttemptId::new(frame.master, report.task, report.attempt_no);
@@ -82,7 +82,7 @@ impl Foreman {
                 };
                 // Skip a repeated report, whose lease has ended and whose result is already stored.
                 if lease_cost.is_some() || !self.journal.spool().results.contains_key(&attempt) {
-                    entries.extend(ledger.meter.note_end(
+                    log_entries.extend(ledger.meter.note_end(
                         now,
                         worker,
                         attempt,
@@ -92,7 +92,7 @@ impl Foreman {
                 }
             }
         }
-        self.charge(now, entries, out);
+        self.charge(now, log_entries, out);
     }
 
     /// Charges the running attempts of a worker whose link is lost.
@@ -103,8 +103,8 @@ impl Foreman {
             && !self.policy.is_draining
             && let Some(worker) = self.links.children.worker_at(link)
         {
-            let entries = ledger.meter.disconnect(now, worker);
-            self.charge(now, entries, out);
+            let log_entries = ledger.meter.disconnect(now, worker);
+            self.charge(now, log_entries, out);
         }
     }
 
@@ -209,8 +209,8 @@ impl Foreman {
 
     /// Adds the usage of these attempts to the ledger, and writes them to the task log if it is
     /// enabled.
-    fn charge(&mut self, now: Time, entries: Vec<SiteTask>, out: &mut Vec<Effect>) {
-        for mut entry in entries {
+    fn charge(&mut self, now: Time, log_entries: Vec<SiteTask>, out: &mut Vec<Effect>) {
+        for mut entry in log_entries {
             let key = TaskKey {
                 master: entry.master.unwrap_or_default(),
                 task: entry.task,

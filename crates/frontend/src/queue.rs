@@ -45,7 +45,7 @@ pub use call_error::CallError;
 pub use checked_options::{CheckedOptions, input_name};
 pub use handle::{LocalWorkers, QueueHandle};
 pub use inputs::{QueueInput, QueueInputs};
-pub use live_output::{OutputReceiver, WatchedOutput, WrittenPart};
+pub use live_output::{LiveChunk, OutputReceiver, WatchedOutput};
 pub use map_rows::MapRows;
 pub use new_task::{
     InputSource, NewInput, NewOutput, NewTask, check_template, cores_milli, default_template,

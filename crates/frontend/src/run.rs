@@ -109,14 +109,14 @@ pub struct Run<'a> {
     sending: Sending<'a>,
     /// The batches that the master has accepted. `None` once submitting has finished.
     accepted_batches: Option<mpsc::Receiver<SubmittedPart>>,
-    stop: watch::Sender<bool>,
+    stop_requested: watch::Sender<bool>,
     window: Option<Window>,
     /// The number of tasks that the run no longer waits for.
     ended_count: u64,
     /// The tasks whose results another command has collected.
-    pub taken: TaskSet,
+    pub collected_elsewhere: TaskSet,
     /// Other users' tasks, whose results were left at the master.
-    pub left: TaskSet,
+    pub other_users_tasks: TaskSet,
 }
 
 /// An event from `Run::next`, to be passed to `Run::handle`.
@@ -181,11 +181,11 @@ impl<'a> Run<'a> {
             submitter: None,
             sending: Sending::default(),
             accepted_batches: None,
-            stop: watch::Sender::new(false),
+            stop_requested: watch::Sender::new(false),
             window: None,
             ended_count: 0,
-            taken: TaskSet::default(),
-            left: TaskSet::default(),
+            collected_elsewhere: TaskSet::default(),
+            other_users_tasks: TaskSet::default(),
         })
     }
 
@@ -227,7 +227,7 @@ impl<'a> Run<'a> {
         let (sender, batches) = mpsc::channel(SUBMITTED_PARTS_MAX);
         self.sending.future = Some(Box::pin(submitter.send(
             client,
-            self.stop.subscribe(),
+            self.stop_requested.subscribe(),
             sender,
             window_end,
         )));
@@ -319,7 +319,7 @@ impl<'a> Run<'a> {
 
     /// Stops submitting after the tasks that are already in flight.
     pub fn stop_submitting(&self) {
-        self.stop.send_replace(true);
+        self.stop_requested.send_replace(true);
     }
 
     /// Returns the run's tasks that may still be unfinished, including adopted tasks.
@@ -417,23 +417,23 @@ impl<'a> Run<'a> {
             taken,
         } = ended;
         for task in taken.ranges().flat_map(tasks_of) {
-            self.taken.insert(task);
+            self.collected_elsewhere.insert(task);
             self.ended_count += 1;
             if let Some(row) = self.rows().and_then(|rows| rows.row(task)) {
-                observer.observe(RunEvent::Taken(row))?;
+                observer.observe(RunEvent::CollectedElsewhere(row))?;
             }
         }
         let count = outcomes.len();
         self.ended_count += count as u64;
         if self.submitter.is_none() && !self.delivery.policy.collects_all_users {
             let tasks = Vec::from_iter(outcomes.iter().map(|outcome| outcome.task));
-            self.left.extend(
+            self.other_users_tasks.extend(
                 self.client
                     .find_unfiltered_tasks_of_others(&tasks)
                     .await?
                     .ranges(),
             );
-            outcomes.retain(|outcome| !self.left.contains(outcome.task));
+            outcomes.retain(|outcome| !self.other_users_tasks.contains(outcome.task));
         }
         let acknowledged = tokio::select! {
             never = self.sending.drive() => match never {},

@@ -98,7 +98,7 @@ impl Files {
         sites: &mut Sites<'_>,
         out: &mut Vec<Effect>,
     ) -> bool {
-        if self.disk.is_full(now, sites.arrivals) || !self.full_sites.take_stale() {
+        if self.disk.is_full(now, sites.arrivals) || !self.full_sites.take_check_request() {
             return false;
         }
         let mut has_freed = false;

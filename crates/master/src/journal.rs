@@ -50,8 +50,11 @@ impl MasterJournal {
         let mut core_times = CoreTimes::default();
         // Add the core time that the event log has not counted yet. If the log is complete up to
         // record 10, it has also counted all or part of record 11, so start at record 12.
-        let counted = config.logged.map_or(0, |logged| logged.0 + 1);
-        for entry in unlogged.iter().filter(|entry| entry.lsn.0 > counted) {
+        let last_counted_lsn = config.logged.map_or(0, |logged| logged.0 + 1);
+        for entry in unlogged
+            .iter()
+            .filter(|entry| entry.lsn.0 > last_counted_lsn)
+        {
             entry.add_core_time(&mut core_times);
         }
         MasterJournal {
@@ -114,7 +117,7 @@ impl MasterJournal {
     }
 
     /// Writes the entries that were missing from the event log at startup.
-    pub fn log_replayed(&mut self, out: &mut Vec<Effect>) {
+    pub fn write_unlogged(&mut self, out: &mut Vec<Effect>) {
         let unlogged = std::mem::take(&mut self.unlogged).into_iter();
         out.extend(unlogged.map(|entry| {
             Output::Local(LogRequest::Add(LogEntry {

@@ -73,7 +73,7 @@ pub struct Master {
     /// their results would pile up in memory.
     is_stalled: bool,
     /// When the next heartbeat tick is due. A late tick shows that the process was suspended.
-    heartbeat: Option<Time>,
+    next_heartbeat: Option<Time>,
     /// Whether the next tick has effects to emit.
     needs_tick: bool,
 }
@@ -114,7 +114,7 @@ impl Master {
             journal,
             is_draining: false,
             is_stalled: false,
-            heartbeat: None,
+            next_heartbeat: None,
             needs_tick: true,
         }
     }

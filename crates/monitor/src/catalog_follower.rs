@@ -24,7 +24,7 @@ pub struct CatalogFollower {
     view: RefCell<CatalogView>,
     /// Polls the lists of projects and foremen.
     lists_poll: Poll,
-    replicas: Poll,
+    replicas_poll: Poll,
 }
 
 impl CatalogFollower {
@@ -35,7 +35,7 @@ impl CatalogFollower {
             credentials,
             view: RefCell::default(),
             lists_poll: Poll::new(),
-            replicas: Poll::new(),
+            replicas_poll: Poll::new(),
         }
     }
 
@@ -51,7 +51,7 @@ impl CatalogFollower {
         });
         tokio::select! {
             never = lists => never,
-            never = self.replicas.serve(async || self.fetch_replicas().await) => never,
+            never = self.replicas_poll.serve(async || self.fetch_replicas().await) => never,
         }
     }
 
@@ -65,7 +65,8 @@ impl CatalogFollower {
     pub(crate) async fn refresh(&self) {
         tokio::join!(
             self.lists_poll.refresh(LISTS_AGE_MAX, REFRESH_WAIT_MAX),
-            self.replicas.refresh(REPLICAS_AGE_MAX, REFRESH_WAIT_MAX),
+            self.replicas_poll
+                .refresh(REPLICAS_AGE_MAX, REFRESH_WAIT_MAX),
         );
     }
 

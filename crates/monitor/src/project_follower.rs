@@ -27,8 +27,8 @@ pub struct ProjectFollower {
     location: MasterLocation,
     client: RefCell<Option<Rc<Client>>>,
     project: RefCell<LiveProject>,
-    overview: Poll,
-    status: Poll,
+    overview_poll: Poll,
+    status_poll: Poll,
     /// `(number of failed tasks, the master's clock in ms)` at the last `fetch_failures` request.
     last_failures_fetch: Cell<(u64, u64)>,
 }
@@ -43,21 +43,21 @@ impl ProjectFollower {
             location,
             client: RefCell::new(client.map(Rc::new)),
             project: RefCell::new(project),
-            overview: Poll::new(),
-            status: Poll::new(),
+            overview_poll: Poll::new(),
+            status_poll: Poll::new(),
             last_failures_fetch: Cell::default(),
         }
     }
 
     /// Polls the master whenever a reader requests fresh data.
     pub async fn run(&self) -> Infallible {
-        let overviews = self.overview.serve(async || {
+        let overviews = self.overview_poll.serve(async || {
             if let Err(error) = self.fetch_overview().await {
                 self.client.take();
                 self.project.borrow_mut().last_error = Some(error.to_string());
             }
         });
-        let statuses = self.status.serve(async || {
+        let statuses = self.status_poll.serve(async || {
             let Some(client) = self.client() else { return };
             // Ignore errors here, because the next overview request reports them.
             if let Ok(status) = client.status().await {
@@ -91,15 +91,15 @@ impl ProjectFollower {
         } else {
             ANSWER_TIMEOUT
         };
-        if !self.overview.refresh(OVERVIEW_AGE_MAX, wait_max).await {
-            let trouble = &mut self.project.borrow_mut().last_error;
-            trouble.get_or_insert_with(|| "no answer within 2 s".to_owned());
+        if !self.overview_poll.refresh(OVERVIEW_AGE_MAX, wait_max).await {
+            let last_error = &mut self.project.borrow_mut().last_error;
+            last_error.get_or_insert_with(|| "no answer within 2 s".to_owned());
         } else if self.project().last_error.is_none() {
             let interval = self.project().status_interval();
             // Wait briefly for the status if there is no recent one, as at startup or after a time
             // without viewers.
             let is_recent = self
-                .status
+                .status_poll
                 .age()
                 .is_some_and(|age| age < interval + ANSWER_TIMEOUT);
             let wait_max = if is_recent {
@@ -107,7 +107,7 @@ impl ProjectFollower {
             } else {
                 FIRST_STATUS_TIMEOUT
             };
-            self.status.refresh(interval, wait_max).await;
+            self.status_poll.refresh(interval, wait_max).await;
         }
     }
 
@@ -116,7 +116,7 @@ impl ProjectFollower {
         self.refresh().await;
         let age_max = self.project().status_interval().min(STATUS_AGE_MAX);
         if self.project().last_error.is_none() {
-            self.status.refresh(age_max, ANSWER_TIMEOUT).await;
+            self.status_poll.refresh(age_max, ANSWER_TIMEOUT).await;
         }
     }
 
@@ -155,7 +155,9 @@ impl ProjectFollower {
         // If the master provides no overview, derive the overview from the full status.
         let Some(overview) = client.overview().await? else {
             let status = client.status().await?;
-            self.project.borrow_mut().add(wall_ms(), status);
+            self.project
+                .borrow_mut()
+                .set_overview_and_status(wall_ms(), status);
             return Ok(());
         };
         if !self.continues_history(&overview) {

@@ -38,17 +38,17 @@ pub(crate) async fn find_tasks(
     within: &TaskSet,
 ) -> Result<FoundTasks, ClientError> {
     let includes_unfinished = !matches!(
-        filter.kind,
+        filter.phase_filter,
         PhaseFilter::In(Phase::Done | Phase::Failed | Phase::Cancelled)
     );
     // Ask where the unfinished tasks currently are, unless the filter excludes them anyway.
-    let locations = if includes_unfinished {
+    let places = if includes_unfinished {
         TaskPlaces::query(client).await?
     } else {
         TaskPlaces::default()
     };
     // `filter.like` names an example task. Only tasks that failed in the same way match.
-    let wanted_failure = match filter.like {
+    let wanted_failure = match filter.failed_like {
         Some(task) => Some(
             fetch_record(client, task)
                 .await?
@@ -58,7 +58,7 @@ pub(crate) async fn find_tasks(
         None => None,
     };
     let mut found = FoundTasks {
-        notes: locations.notes().iter().map(ToString::to_string).collect(),
+        notes: places.notes().iter().map(ToString::to_string).collect(),
         ..FoundTasks::default()
     };
     let last = within
@@ -79,11 +79,11 @@ pub(crate) async fn find_tasks(
                 .push("The master runs an earlier release that cannot list tasks.".to_owned());
             return Ok(found);
         };
-        let Some(end) = records.last().map(|record| record.task) else {
+        let Some(last_listed) = records.last().map(|record| record.task) else {
             return Ok(found);
         };
         for mut record in records {
-            locations.fill_in(&mut record);
+            places.fill_in(&mut record);
             let matches_pattern = wanted_failure
                 .as_ref()
                 .is_none_or(|wanted_failure| *wanted_failure == record.failure_pattern());
@@ -95,7 +95,7 @@ pub(crate) async fn find_tasks(
                 found.records.push(record);
             }
         }
-        from = TaskId(end.0.saturating_add(1));
+        from = TaskId(last_listed.0.saturating_add(1));
     }
     found.next = Some(from.0);
     Ok(found)
@@ -106,8 +106,8 @@ async fn list(
     filter: &TaskListFilter,
     range: TaskRange,
 ) -> Result<Option<Vec<TaskRecord>>, ClientError> {
-    match (filter.queue, filter.kind) {
-        (Some(other), _) => client.list_queue(range, other).await,
+    match (filter.queued_with, filter.phase_filter) {
+        (Some(task_in_queue), _) => client.list_queue(range, task_in_queue).await,
         (None, PhaseFilter::In(phase)) => client.list_phase(range, phase).await,
         (None, PhaseFilter::All | PhaseFilter::Open) => client.list_tasks(range.0, range.1).await,
     }
@@ -137,9 +137,9 @@ pub(crate) async fn describe_task(
             tail(client, task, OutputSource::Stdout),
             tail(client, task, OutputSource::Stderr),
         );
-        let (locations, stdout, stderr) =
+        let (places, stdout, stderr) =
             tokio::try_join!(TaskPlaces::query(client), tails.0, tails.1)?;
-        locations.fill_in(record);
+        places.fill_in(record);
         details.output = LiveOutput { stdout, stderr };
     }
     Ok(details)

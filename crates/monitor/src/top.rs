@@ -137,16 +137,18 @@ async fn update(view: &RefCell<View>, follower: &ProjectFollower) -> Duration {
 /// task, one range of task numbers per request.
 async fn failed_tasks(client: &Client) -> Result<Vec<TaskRecord>, ClientError> {
     let (numbering, mut failed) = (client.numbering().await?, Vec::new());
-    let mut last = numbering.last_task();
+    let mut next_range_end = numbering.last_task();
     for _ in 0..LIST_REQUESTS_MAX {
-        let Some(end) = last.filter(|_| failed.len() < FAILED_MAX) else {
+        let Some(range_end) = next_range_end.filter(|_| failed.len() < FAILED_MAX) else {
             break;
         };
-        let first = TaskId(end.0.saturating_sub(TASKS_PER_LIST).max(1));
-        let records = client.list_phase((first, end), Phase::Failed).await?;
+        let range_start = TaskId(range_end.0.saturating_sub(TASKS_PER_LIST).max(1));
+        let records = client
+            .list_phase((range_start, range_end), Phase::Failed)
+            .await?;
         let records = records.into_iter().flatten().rev();
         failed.extend(records.filter(|record| record.state == TaskState::Failed));
-        last = numbering.last_up_to(TaskId(first.0 - 1));
+        next_range_end = numbering.last_up_to(TaskId(range_start.0 - 1));
     }
     if failed.is_empty() {
         // No recent task has failed, so search from the first task instead.

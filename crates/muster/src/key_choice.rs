@@ -98,10 +98,10 @@ fn runs_locally(command: &str) -> bool {
 /// so if the account's master state belongs to another federation, or if the site keeps a separate
 /// master state under the same name.
 fn has_project_outside_site(site: &SiteKeys, project: &str) -> bool {
-    let federation = dirs::state()
+    let own_federation = dirs::state()
         .ok()
         .and_then(|state| site_keys::federation_in(&state.join("masters").join(project)));
-    federation.is_some()
-        && (federation != site_keys::federation_in(&site.dir())
+    own_federation.is_some()
+        && (own_federation != site_keys::federation_in(&site.dir())
             || site.root.join("masters").join(project).exists())
 }

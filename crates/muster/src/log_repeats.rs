@@ -72,29 +72,29 @@ impl RecentLines {
     /// Returns the text to write, or `None` if the line is a suppressed repetition.
     fn filter(&mut self, now: Time, line: &str) -> Option<String> {
         let message = without_time(line);
-        let mut skipped = 0;
+        let mut suppressed = 0;
         if let Some(recent) = self.0.get_mut(message) {
             if now.since(recent.written) < INTERVAL {
                 recent.skipped += 1;
                 return None;
             }
-            skipped = recent.skipped;
+            suppressed = recent.skipped;
         }
         if self.0.len() >= LINES_MAX {
             self.0
                 .retain(|_, recent| now.since(recent.written) < INTERVAL);
         }
         if self.0.len() < LINES_MAX {
-            let written = now;
+            let written_at = now;
             self.0.insert(
                 message.to_owned(),
                 RecentLine {
-                    written,
+                    written: written_at,
                     skipped: 0,
                 },
             );
         }
-        Some(with_count(line, skipped))
+        Some(with_count(line, suppressed))
     }
 }
 
@@ -109,14 +109,14 @@ fn without_time(line: &str) -> &str {
 }
 
 /// Appends the number of suppressed repetitions to a line.
-fn with_count(line: &str, skipped: u64) -> String {
-    if skipped == 0 {
+fn with_count(line: &str, suppressed: u64) -> String {
+    if suppressed == 0 {
         return line.to_owned();
     }
     let text = line.trim_end();
     match text.strip_suffix('}').filter(|_| text.starts_with('{')) {
-        Some(text) => format!("{text},\"repeated\":{skipped}}}\n"),
-        None => format!("{text} (and {skipped} times before)\n"),
+        Some(text) => format!("{text},\"repeated\":{suppressed}}}\n"),
+        None => format!("{text} (and {suppressed} times before)\n"),
     }
 }
 

@@ -159,14 +159,18 @@ impl<'a> Waiter<'a> {
             .map_or(Duration::MAX, |span| Duration::from_micros(span.0));
         let complete = async {
             let selection = selection.await?;
-            let label_if_watched =
-                |task| selection.watched.contains(task).then(|| task.to_string());
+            let task_label = |task| {
+                selection
+                    .to_download
+                    .contains(task)
+                    .then(|| task.to_string())
+            };
             let exit = tokio::select! {
                 exit = complete(&selection, &mut self) => exit,
-                never = watch_blocked(client, &|| true, &label_if_watched, print_note) => match never {},
+                never = watch_blocked(client, &|| true, &task_label, print_note) => match never {},
             }?;
             let is_selected =
-                |task| selection.awaited.contains(task) || self.run.has_received(task);
+                |task| selection.must_succeed.contains(task) || self.run.has_received(task);
             if selection.master_name_if_all.is_some() {
                 // `report_overlaps` warns about results that may be corrupt. For `all`, also report
                 // the results that an earlier command fetched, but do not let them affect the exit
@@ -208,8 +212,8 @@ impl<'a> Waiter<'a> {
 
     /// Downloads results until no selected task is pending. For `all`, this includes tasks
     /// submitted in the meantime.
-    async fn take_results(&mut self, selection: &WaitSelection) -> Result<(), CommandError> {
-        self.printer.watched = selection.watched.clone();
+    async fn download_results(&mut self, selection: &WaitSelection) -> Result<(), CommandError> {
+        self.printer.to_download = selection.to_download.clone();
         let mut observer = FailureRecorder {
             printer: &mut self.printer,
             master_if_all: selection
@@ -221,7 +225,7 @@ impl<'a> Waiter<'a> {
         let mut new_tasks_tick =
             interval_at(Instant::now() + NEW_TASKS_INTERVAL, NEW_TASKS_INTERVAL);
         new_tasks_tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        run.wait_for(&selection.watched).await?;
+        run.wait_for(&selection.to_download).await?;
         loop {
             while !run.is_complete() {
                 tokio::select! {
@@ -232,7 +236,7 @@ impl<'a> Waiter<'a> {
             run.wait_for(&selection.later_tasks(self.client, &mut last_known).await?)
                 .await?;
             if run.is_complete() {
-                selection::note_left_results(self.client, &run.left);
+                selection::note_left_results(self.client, &run.other_users_tasks);
                 return Ok(());
             }
         }
@@ -248,14 +252,14 @@ async fn complete(
         .master_name_if_all
         .as_deref()
         .map(|name| (name, LastWait::read(selection.master, name)));
-    waiter.take_results(selection).await?;
+    waiter.download_results(selection).await?;
     let (client, received, mut exit) = (
         waiter.client,
         waiter.run.received(),
         waiter.printer.exit_code(),
     );
     let not_received = selection
-        .awaited
+        .must_succeed
         .ranges()
         .flat_map(|range| received.absent_in(range));
     exit = worse(
@@ -269,7 +273,7 @@ async fn complete(
     // Suppose that `wait all` collects a failed task and exits with an error. A second `wait all`
     // finds nothing left to collect, and would succeed. So repeat the earlier failure, unless that
     // wait ran to completion and there are new tasks.
-    let has_new_tasks = !received.is_empty() || !selection.awaited.is_empty();
+    let has_new_tasks = !received.is_empty() || !selection.must_succeed.is_empty();
     if previous_wait.exit != ExitCode::Success && !(previous_wait.is_complete && has_new_tasks) {
         eprintln!(
             " an earlier wait received tasks that failed or were cancelled: `muster status --tasks all` lists them"

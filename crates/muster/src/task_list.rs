@@ -20,7 +20,7 @@ use muster_report::live::tables::place_of;
 use muster_report::outcome::describe_failure;
 use serde_json::json;
 
-use crate::args::{BadSelector, MasterAddressArgs, TaskSelector, check_last};
+use crate::args::{BadSelector, MasterAddressArgs, TaskSelector, check_last_submit};
 use crate::output::{shell_quote, stdout_error};
 
 /// Output format for a task list.
@@ -37,7 +37,7 @@ pub struct TaskFilter {
     property: Option<Property>,
     /// The submission that the selector refers to, if it is `here` (the latest from this directory)
     /// or asks for the latest from this computer.
-    last: Option<LastSubmit>,
+    last_submit: Option<LastSubmit>,
 }
 
 /// The state, phase or category that a task must have. A phase is a finer division of the states,
@@ -61,7 +61,7 @@ impl Property {
         state.or(phase.map(Property::Phase))
     }
 
-    fn holds(&self, record: &TaskRecord) -> bool {
+    fn matches(&self, record: &TaskRecord) -> bool {
         match self {
             Property::State(state) => record.state == *state,
             Property::Phase(phase) => record.phase() == *phase,
@@ -86,7 +86,7 @@ impl TaskFilter {
         Ok(TaskFilter {
             ranges,
             property,
-            last: selector.command(name)?,
+            last_submit: selector.recorded_submit(name)?,
         })
     }
 
@@ -120,13 +120,13 @@ impl TaskFilter {
     pub fn holds(&self, record: &TaskRecord) -> bool {
         self.property
             .as_ref()
-            .is_none_or(|property| property.holds(record))
+            .is_none_or(|property| property.matches(record))
     }
 
     /// Returns the same selection of numbers, with tasks of any state and category.
     pub fn unfiltered(&self) -> TaskFilter {
         TaskFilter {
-            last: self.last.clone(),
+            last_submit: self.last_submit.clone(),
             ..TaskFilter::of(self.ranges.clone())
         }
     }
@@ -136,7 +136,7 @@ impl TaskFilter {
         TaskFilter {
             ranges,
             property: None,
-            last: None,
+            last_submit: None,
         }
     }
 
@@ -205,7 +205,7 @@ impl TaskFilter {
 
     /// Checks that the master has not lost or reused the task numbers of the selected submission.
     async fn check_last(&self, client: &Client) -> Result<(), CommandError> {
-        if self.last.is_some() {
+        if self.last_submit.is_some() {
             self.check_last_in(&client.numbering().await?)?;
         }
         Ok(())
@@ -217,9 +217,9 @@ impl TaskFilter {
     /// # Errors
     /// Fails if the master has lost the selected submit.
     pub fn check_last_in(&self, numbering: &Numbering) -> Result<(), BadSelector> {
-        self.last
+        self.last_submit
             .as_ref()
-            .map_or(Ok(()), |last| check_last(last, numbering))
+            .map_or(Ok(()), |last| check_last_submit(last, numbering))
     }
 }
 

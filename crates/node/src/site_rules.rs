@@ -217,7 +217,7 @@ impl RulesFile {
     }
 
     /// Returns the rules that apply right now, given the local time and the operator's stop order.
-    pub fn now(&self, order: Option<&StopOrder>) -> ForemanRules {
+    pub fn current_rules(&self, order: Option<&StopOrder>) -> ForemanRules {
         let is_open = self.is_open_at(&local_now());
         let contact = self.contact.clone();
         let (state, note) = match order {
@@ -336,7 +336,7 @@ mod tests {
             RulesFile::read(dir.path())
         };
         let rules = read("cores = 40\nprojects = 'fold.*'\ncontact = 'root'").expect("rules");
-        let effective = rules.now(None);
+        let effective = rules.current_rules(None);
         assert_eq!(
             (effective.site.cores_milli_max, effective.site.state),
             (Some(40_000), SiteState::Open)
@@ -346,7 +346,7 @@ mod tests {
             reason: "power cut".to_owned(),
         };
         StopOrder::write(Some(&order), dir.path()).expect("the file is written");
-        let effective = rules.now(StopOrder::read(dir.path()).as_ref());
+        let effective = rules.current_rules(StopOrder::read(dir.path()).as_ref());
         assert_eq!(effective.site.state, SiteState::Stopped);
         assert_eq!(
             effective.site.note.map(|note| note.to_string()).as_deref(),

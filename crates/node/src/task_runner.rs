@@ -62,7 +62,7 @@ pub struct TaskRunner {
     store: StoreHandle,
     tasks: Tasks,
     slots: Vec<SlotHandle>,
-    idle: Vec<usize>,
+    idle_slots: Vec<usize>,
     slot_by_run: BTreeMap<RunId, usize>,
     /// Runs that have finished. Slots report them here before they notify the state machine.
     finished_runs: mpsc::Receiver<RunId>,
@@ -75,11 +75,11 @@ pub struct TaskRunner {
 struct SlotHandle {
     requests: mpsc::Sender<ToSupervisor>,
     /// The number of unfinished attempts in the slot, running or queued.
-    runs: usize,
+    unfinished_runs: usize,
     /// The GPUs of the slot's current attempts, or of its last attempt.
     gpus: Vec<u32>,
     /// The CPUs of the slot's current attempts, or of its last attempt.
-    processors: Vec<u32>,
+    cpus: Vec<u32>,
 }
 
 /// A `SharedSpec` (the settings that a supervisor can reuse across runs), with the template and the
@@ -89,18 +89,18 @@ struct CachedSpec {
     template: Arc<Template>,
     resources: Resources,
     gpus: Vec<u32>,
-    processors: Vec<u32>,
-    spec_cache: Arc<SharedSpec>,
+    cpus: Vec<u32>,
+    spec: Arc<SharedSpec>,
 }
 
 impl TaskRunner {
-    /// Creates a task runner that uses `fork_server` and reports results through `ended`.
+    /// Creates a task runner that uses `fork_server` and reports results through `event_sender`.
     pub fn new(
         fork_server: ForkServer,
         base_env: BaseEnv,
         gpus: Gpus,
         store: StoreHandle,
-        ended: mpsc::Sender<RunnerEvent>,
+        event_sender: mpsc::Sender<RunnerEvent>,
     ) -> Self {
         let (finished_sender, finished_runs) = mpsc::channel(muster_proto::limits::RUNS_MAX + 1);
         Self {
@@ -115,11 +115,11 @@ impl TaskRunner {
             store,
             tasks: Tasks::new(),
             slots: Vec::new(),
-            idle: Vec::new(),
+            idle_slots: Vec::new(),
             slot_by_run: BTreeMap::new(),
             finished_runs,
             finished_sender,
-            event_sender: ended,
+            event_sender,
         }
     }
 
@@ -138,9 +138,9 @@ impl TaskRunner {
     fn start(&mut self, start: &StartRun) {
         while let Ok(run) = self.finished_runs.try_recv() {
             if let Some(slot) = self.slot_by_run.remove(&run) {
-                self.slots[slot].runs -= 1;
-                if self.slots[slot].runs == 0 {
-                    self.idle.push(slot);
+                self.slots[slot].unfinished_runs -= 1;
+                if self.slots[slot].unfinished_runs == 0 {
+                    self.idle_slots.push(slot);
                 }
             }
         }
@@ -153,11 +153,11 @@ impl TaskRunner {
             .or_else(|| self.take_idle_slot(start))
             .unwrap_or_else(|| self.add_slot());
         let handle = &mut self.slots[slot];
-        if handle.runs == 0 {
+        if handle.unfinished_runs == 0 {
             handle.gpus.clone_from(&start.gpus);
-            handle.processors.clone_from(&start.cpus);
+            handle.cpus.clone_from(&start.cpus);
         }
-        handle.runs += 1;
+        handle.unfinished_runs += 1;
         self.slot_by_run.insert(start.run, slot);
         let run = translate::run_spec(start, self.shared_spec(start, slot), &self.base_env);
         self.send_to_slot(slot, ToSupervisor::Run(Box::new(run)));
@@ -167,11 +167,11 @@ impl TaskRunner {
     /// needs. Such a slot can reuse its function server, the long-lived process that runs function
     /// calls.
     fn take_idle_slot(&mut self, start: &StartRun) -> Option<usize> {
-        let last = self.idle.len().checked_sub(1)?;
-        let matching = self.idle.iter().rposition(|slot| {
-            self.slots[*slot].gpus == start.gpus && self.slots[*slot].processors == start.cpus
+        let last = self.idle_slots.len().checked_sub(1)?;
+        let matching = self.idle_slots.iter().rposition(|slot| {
+            self.slots[*slot].gpus == start.gpus && self.slots[*slot].cpus == start.cpus
         });
-        Some(self.idle.remove(matching.unwrap_or(last)))
+        Some(self.idle_slots.remove(matching.unwrap_or(last)))
     }
 
     /// Reads a running attempt's output on a thread, because the disk may be slow.
@@ -204,17 +204,15 @@ impl TaskRunner {
 
     /// Returns the cached or newly built `SharedSpec` for a run's template and resources.
     fn shared_spec(&mut self, start: &StartRun, slot: usize) -> Arc<SharedSpec> {
-        let SlotHandle {
-            gpus, processors, ..
-        } = &self.slots[slot];
+        let SlotHandle { gpus, cpus, .. } = &self.slots[slot];
         let is_same = |cached: &CachedSpec| {
             Arc::ptr_eq(&cached.template, &start.template)
                 && cached.resources == start.resources
                 && cached.gpus == *gpus
-                && cached.processors == *processors
+                && cached.cpus == *cpus
         };
         if let Some(cached) = self.spec_cache.iter().find(|cached| is_same(cached)) {
-            return Arc::clone(&cached.spec_cache);
+            return Arc::clone(&cached.spec);
         }
         let variables = self.gpus.environment(gpus);
         let shared = translate::shared_spec(start, &self.base_env, variables);
@@ -232,8 +230,8 @@ impl TaskRunner {
             template: Arc::clone(&start.template),
             resources: start.resources,
             gpus: gpus.clone(),
-            processors: processors.clone(),
-            spec_cache: Arc::clone(&shared),
+            cpus: cpus.clone(),
+            spec: Arc::clone(&shared),
         });
         shared
     }
@@ -256,9 +254,9 @@ impl TaskRunner {
         self.tasks.spawn("slot", slot.serve());
         self.slots.push(SlotHandle {
             requests,
-            runs: 0,
+            unfinished_runs: 0,
             gpus: Vec::new(),
-            processors: Vec::new(),
+            cpus: Vec::new(),
         });
         number
     }

@@ -58,11 +58,11 @@ impl Pool {
 
     /// Returns the size that the pool may reach with at most `jobs_max` jobs.
     pub fn limit(&self, definition: &Definition, jobs_max: u32) -> muster_proto::wire::PoolLimit {
-        let accepted = self
+        let ceiling_jobs = self
             .ceiling
             .as_ref()
             .map_or(usize::MAX, |ceiling| ceiling.jobs);
-        let jobs = u32::try_from(definition.max_jobs().min(accepted))
+        let jobs = u32::try_from(definition.max_jobs().min(ceiling_jobs))
             .map_or(jobs_max, |jobs| jobs.min(jobs_max));
         muster_proto::wire::PoolLimit {
             workers: jobs * definition.workers_per_job(),
@@ -87,11 +87,12 @@ impl Pool {
         let is_known_good_request = refused_job.excluded.is_empty()
             && (refused_job.request() == JobRequest::smallest(definition)
                 || accepted().any(|job| job.request() == refused_job.request()));
-        let is_working = self.ceiling.is_some() || accepted().any(|job| job.has_connected);
+        let have_jobs_worked = self.ceiling.is_some() || accepted().any(|job| job.has_connected);
         let jobs = accepted().count();
         // Assume a job limit if the message names one. Also assume it if the pool's jobs work and
         // there is nothing unusual about the rejected request.
-        if jobs == 0 || !(BatchSystem::is_job_limit(reason) || is_known_good_request && is_working)
+        if jobs == 0
+            || !(BatchSystem::is_job_limit(reason) || is_known_good_request && have_jobs_worked)
         {
             return false;
         }

@@ -88,16 +88,17 @@ impl Pool {
         tasks: &WaitingTasks,
     ) -> Option<String> {
         let names = || tasks.excluded.join(", ");
-        let is_named = host.is_some_and(|host| self.any_name_matches_host(&tasks.excluded, host));
+        let is_excluded_by_name =
+            host.is_some_and(|host| self.any_name_matches_host(&tasks.excluded, host));
         let matching = || {
             self.unserved_for(tasks)
                 .filter(|exclusion| exclusion.host.as_deref() == host)
         };
         // Require two idle jobs if the batch system chooses hosts, because the second job may land
         // on a different host.
-        let is_idle =
+        let workers_stayed_idle =
             matching().any(|exclusion| exclusion.host.is_some() || exclusion.idle_jobs.len() > 1);
-        if is_named || is_idle {
+        if is_excluded_by_name || workers_stayed_idle {
             return Some(format!(
                 "tasks are kept away from {}, and its workers start on no other host",
                 names()

@@ -268,7 +268,8 @@ impl Prediction<'_> {
             .or(self.definition.time_limit_ms)
             .map(Span::millis);
         // Subtract the assumed start-up time, which is at most 1/20 of the limit.
-        let from_limit = limit.map(|limit| usable_time(limit) - START_TIME.min(Span(limit.0 / 20)));
+        let from_limit =
+            limit.map(|limit| usable_time(limit) - STARTUP_TIME.min(Span(limit.0 / 20)));
         let same_request = self
             .samples
             .iter()
@@ -277,7 +278,7 @@ impl Prediction<'_> {
         // little longer to start.
         let time_with_margin = |sample: &&Sample| {
             sample.limits.time.map_or(UNLIMITED, |time| {
-                time - Span(START_TIME.0.min(time.0 / 20) / 2)
+                time - Span(STARTUP_TIME.0.min(time.0 / 20) / 2)
             })
         };
         let observed = same_request.map(time_with_margin).max();
@@ -308,7 +309,7 @@ impl Prediction<'_> {
 
 /// Assumed time from a job's start to its worker's first task. For short jobs it is capped at 5 %
 /// of the time limit.
-const START_TIME: Span = Span::secs(10);
+const STARTUP_TIME: Span = Span::secs(10);
 const UNLIMITED: Span = Span(u64::MAX);
 /// Maximum number of samples for a batch system. Several are kept because its nodes may differ.
 const SAMPLES_MAX: usize = 16;

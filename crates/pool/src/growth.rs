@@ -41,7 +41,7 @@ impl Pool {
             return usize::MAX;
         }
         let backlog = definition.backlog.max(1) as usize;
-        let since_ms = self.growing_since_ms.take().unwrap_or(now);
+        let waiting_since_ms = self.growing_since_ms.take().unwrap_or(now);
         let Some(working_job) = self.working_job else {
             return backlog;
         };
@@ -56,7 +56,8 @@ impl Pool {
         // longer the tasks probably are. With a start-up time of 60 s, the guess is 0.6 s after a
         // wait of 3 s, and 60 s after a wait of 30 s. It rises slowly at first so that the pool
         // stays small until short tasks have had time to report their run time.
-        let guessed_run_ms = (2 * now.saturating_sub(since_ms)).saturating_pow(2) / startup_ms;
+        let guessed_run_ms =
+            (2 * now.saturating_sub(waiting_since_ms)).saturating_pow(2) / startup_ms;
         let useful_jobs = waiting.iter().map(|tasks| {
             let run_ms = if tasks.is_estimate {
                 // `span` is the estimated run time, in microseconds.
@@ -75,7 +76,7 @@ impl Pool {
         self.growing_since_ms = waiting
             .iter()
             .any(|tasks| tasks.count > 0)
-            .then_some(since_ms);
+            .then_some(waiting_since_ms);
         let queued = self.jobs.values().filter(|job| job.is_queued()).count();
         backlog.max(useful_jobs.min(queued as u64 + SUBMITS_PER_PLAN_MAX) as usize)
     }

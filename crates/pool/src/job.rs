@@ -91,7 +91,7 @@ pub struct Job {
 pub(crate) struct LiveJob {
     /// Whether `Job::id` was obtained or confirmed since the last restart. An id loaded from disk
     /// may have been reused for another job.
-    pub has_fresh_number: bool,
+    pub has_confirmed_id: bool,
     /// Whether the job appeared in the last listing.
     pub is_listed: bool,
     /// The number of connected workers without a task.
@@ -222,15 +222,15 @@ impl Job {
         self.state != JobState::Running
     }
 
-    /// Accounts for the time up to `now`. `busy` is the worker's utilisation in thousandths, or
+    /// Accounts for the time up to `now`. `busy_permille` is the worker's utilisation in thousandths, or
     /// `None` if it is disconnected.
-    pub(crate) fn record_elapsed(&mut self, now: WallMs, busy: Option<u64>) {
+    pub(crate) fn record_elapsed(&mut self, now: WallMs, busy_permille: Option<u64>) {
         let accounted_until = self.submitted_ms + self.time.total;
         let elapsed_ms = now.saturating_sub(accounted_until);
         self.time.total += elapsed_ms;
-        match busy {
-            Some(busy) => {
-                let used = elapsed_ms * busy.min(1_000) / 1_000;
+        match busy_permille {
+            Some(busy_permille) => {
+                let used = elapsed_ms * busy_permille.min(1_000) / 1_000;
                 self.time.used += used;
                 self.time.idle += elapsed_ms - used;
             }
@@ -303,7 +303,7 @@ impl Job {
             cores.saturating_mul(1_000),
             gpus.saturating_mul(1_000),
         );
-        let unpaid = Usage {
+        let uncounted = Usage {
             core_time: total.core_time - self.paid.core_time,
             gpu_time: total.gpu_time - self.paid.gpu_time,
             ..Usage::default()
@@ -311,9 +311,9 @@ impl Job {
         // Keep `take_new_cost` from charging the same period again. For example, 40 core-seconds on
         // 4 cores advance `paid_until_ms` by 10 s. `core_time` is in microseconds.
         self.paid_until_ms =
-            now.min(self.paid_until_ms + unpaid.core_time.0 / 1_000 / u64::from(cores.max(1)));
-        (self.paid, self.granted_cores) = (self.paid.plus(unpaid), cores);
-        unpaid
+            now.min(self.paid_until_ms + uncounted.core_time.0 / 1_000 / u64::from(cores.max(1)));
+        (self.paid, self.granted_cores) = (self.paid.plus(uncounted), cores);
+        uncounted
     }
 
     /// Returns how long the job has been queued since its submission or its last run.

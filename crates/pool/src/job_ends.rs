@@ -22,14 +22,14 @@ pub(crate) struct JobEnds {
     causes: BTreeMap<u64, (JobEndCause, WallMs)>,
     /// `(job number, workers' lifetime in milliseconds)` of the last busy job that ended without a
     /// known cause.
-    unexplained: Option<(u64, u64)>,
+    last_unexplained: Option<(u64, u64)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Inquiry {
     /// The job as it was last known.
     job: Job,
-    since_ms: WallMs,
+    opened_ms: WallMs,
     /// How long the job's workers were connected, if known.
     life_ms: Option<u64>,
     /// When the next check is due. 0 means that there has been no check yet.
@@ -74,7 +74,7 @@ impl Pool {
             return;
         };
         inquiry.checks_since_stop += u32::from(has_stopped);
-        let is_early = now < inquiry.since_ms + FREQUENT_CHECK_PERIOD_MS;
+        let is_early = now < inquiry.opened_ms + FREQUENT_CHECK_PERIOD_MS;
         inquiry.next_check_ms = now
             + if is_early {
                 CHECK_INTERVAL_MS
@@ -86,12 +86,12 @@ impl Pool {
             self.ends.inquiries.remove(&number);
             self.ends.causes.insert(number, (cause, now));
             self.store_end_cause(number, cause);
-        } else if inquiry.checks_since_stop >= LATE_CHECKS_MAX {
+        } else if inquiry.checks_since_stop >= CHECKS_SINCE_STOP_MAX {
             // Do not infer a time limit if a user cancelled the job or it was requeued.
             let is_explained =
                 job.reason.starts_with("cancelled") || self.jobs.contains_key(&number);
             // Idle timeouts also produce equal lifetimes, so ignore idle workers.
-            let idle_ms = inquiry.since_ms.saturating_sub(job.live.busy_ms);
+            let idle_ms = inquiry.opened_ms.saturating_sub(job.live.busy_ms);
             let lifetime_ms =
                 (inquiry.life_ms).filter(|_| !is_explained && idle_ms < definition.idle_ms);
             self.ends.inquiries.remove(&number);
@@ -123,7 +123,7 @@ impl Pool {
         if job.cancelled_ms.is_none() && !definition.system.has_whole_hosts() {
             let inquiry = Inquiry {
                 job: job.clone(),
-                since_ms: at_ms,
+                opened_ms: at_ms,
                 life_ms: lifetime_ms,
                 next_check_ms: 0,
                 checks_since_stop: 0,
@@ -138,7 +138,7 @@ impl Pool {
         (self.ends.inquiries.values()).any(|inquiry| {
             inquiry.life_ms.is_some()
                 && inquiry.next_check_ms > 0
-                && now < inquiry.since_ms + FREQUENT_CHECK_PERIOD_MS
+                && now < inquiry.opened_ms + FREQUENT_CHECK_PERIOD_MS
         })
     }
 
@@ -147,12 +147,13 @@ impl Pool {
     /// and could be too short again.
     pub(crate) fn awaits_time_limit(&self, now: WallMs, definition: &Definition) -> bool {
         let is_recent = |inquiry: &Inquiry| {
-            inquiry.life_ms.is_some() && now < inquiry.since_ms + FREQUENT_CHECK_PERIOD_MS
+            inquiry.life_ms.is_some() && now < inquiry.opened_ms + FREQUENT_CHECK_PERIOD_MS
         };
         definition.system.hides_time_limit()
             && definition.may_ask_for_time()
             && (self.ends.inquiries.values().any(is_recent)
-                || (self.ends.causes.values()).any(|(_, found_ms)| now < found_ms + REPORT_MS))
+                || (self.ends.causes.values())
+                    .any(|(_, found_ms)| now < found_ms + MASTER_ROUND_TRIP_MS))
     }
 
     fn has_stopped(&self, number: u64) -> bool {
@@ -171,7 +172,7 @@ impl Pool {
         lifetime_ms: u64,
     ) {
         let Some((previous_job, previous_lifetime_ms)) =
-            self.ends.unexplained.replace((number, lifetime_ms))
+            self.ends.last_unexplained.replace((number, lifetime_ms))
         else {
             return;
         };
@@ -230,9 +231,9 @@ impl JobEnds {
 
     /// Drops expired inquiries and causes.
     pub fn expire(&mut self, now: WallMs) {
-        (self.inquiries).retain(|_, inquiry| now < inquiry.since_ms + INQUIRY_MS);
+        (self.inquiries).retain(|_, inquiry| now < inquiry.opened_ms + INQUIRY_TTL_MS);
         self.causes
-            .retain(|_, (_, found_ms)| now < *found_ms + REPEAT_MS);
+            .retain(|_, (_, found_ms)| now < *found_ms + CAUSE_TTL_MS);
     }
 }
 
@@ -241,13 +242,13 @@ impl Definition {
     /// it can raise neither.
     pub fn growable(&self) -> Option<GrowablePool> {
         // A custom submit command can request memory only if it contains `{memory}`.
-        let has_placeholder = !matches!(&self.system, BatchSystem::Command { submit, .. } if !submit.contains("{memory}"));
+        let can_request_memory = !matches!(&self.system, BatchSystem::Command { submit, .. } if !submit.contains("{memory}"));
         let pool = GrowablePool {
             name: self.name.clone(),
             time: self.may_ask_for_time(),
             memory: self.memory_bytes.is_none()
                 && !self.job_shape().fixes_memory
-                && has_placeholder,
+                && can_request_memory,
         };
         (self.desired == Desired::Running && (pool.time || pool.memory)).then_some(pool)
     }
@@ -265,13 +266,13 @@ const CHECK_INTERVAL_MS: u64 = 3_000;
 const SLOW_CHECK_INTERVAL_MS: u64 = 15_000;
 /// Maximum number of checks after a job has stopped. Several are needed because Grid Engine writes
 /// its accounting record a few seconds late.
-const LATE_CHECKS_MAX: u32 = 3;
+const CHECKS_SINCE_STOP_MAX: u32 = 3;
 /// How long an inquiry stays open. Batch systems take minutes to detect a failed node.
-const INQUIRY_MS: u64 = 30 * 60_000;
+const INQUIRY_TTL_MS: u64 = 30 * 60_000;
 /// How long a cause keeps being reported.
-const REPEAT_MS: u64 = 5 * 60_000;
+const CAUSE_TTL_MS: u64 = 5 * 60_000;
 /// The time for a cause to reach a master, and for the master's new demand to reach the pool.
-const REPORT_MS: u64 = 4_000;
+const MASTER_ROUND_TRIP_MS: u64 = 4_000;
 /// Two lifetimes count as equal if they differ by at most this much plus 2%.
 const LIFETIME_TOLERANCE_MS: u64 = 3_000;
 /// Shorter lifetimes are ignored, because nearly all fall within `LIFETIME_TOLERANCE_MS` of each other.

@@ -2,8 +2,8 @@
 //! `squeue`.
 //!
 //! A job has a *number*, which the pool assigns and puts in the job's name, and an *id*, which the
-//! batch system assigns. Listings can be incomplete, so a job counts as ended only after several
-//! listings have omitted it.
+//! batch system assigns. Listings can be incomplete, so a missing job counts as ended only after
+//! several listings have omitted it.
 
 use std::collections::BTreeSet;
 
@@ -118,7 +118,7 @@ impl Pool {
         let is_match = |job: &Job| {
             job.id.as_ref() == Some(&listed.id)
                 && (job.cluster.is_none() || job.cluster == listed.cluster)
-                && (job.live.has_fresh_number
+                && (job.live.has_confirmed_id
                     || job.listed_name.as_ref() == Some(&listed.name)
                     || is_in_options())
         };
@@ -147,7 +147,7 @@ impl Pool {
         };
         job.id = Some(listed.id);
         (job.cluster, job.listed_name) = (listed.cluster, Some(listed.name));
-        (job.live.is_listed, job.live.has_fresh_number) = (true, true);
+        (job.live.is_listed, job.live.has_confirmed_id) = (true, true);
         if listed.state == ListedState::Stuck && job.failure.is_empty() {
             job.failure.clone_from(&listed.reason);
         }
@@ -195,7 +195,7 @@ impl Pool {
                 (true, Some(_)) => SILENT_MAX,
                 // Give up sooner, because the host was probably already unreachable when the job
                 // was submitted.
-                (true, None) => SILENT_STARTS_MAX,
+                (true, None) => SILENT_UNSTARTED_MAX,
                 (false, _) => threshold,
             };
             if job.missing >= threshold && !crate::systems::may_be_unlisted(now, definition, job) {
@@ -226,4 +226,4 @@ const MISSING_MAX: u32 = 4;
 /// as ended.
 const SILENT_MAX: u32 = 200;
 /// Like `SILENT_MAX`, for a job that is not known to have started.
-const SILENT_STARTS_MAX: u32 = 5;
+const SILENT_UNSTARTED_MAX: u32 = 5;

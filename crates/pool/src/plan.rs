@@ -188,9 +188,9 @@ impl Pool {
         for index in 0..waiting.len() {
             while waiting[index].count > 0
                 && self.can_submit(now, definition, queued_max)
-                && let sized =
+                && let largest_tasks =
                     self.largest_in_size_class(now, definition, &waiting[index], &waiting)
-                && let Some(job) = self.job_for(now, definition, &sized)
+                && let Some(job) = self.job_for(now, definition, &largest_tasks)
                 && self.subtract_runnable_tasks(
                     now,
                     definition,
@@ -224,14 +224,14 @@ impl Pool {
             self.hold.is_probing() && !job.has_connected && job.submitted_ms >= self.hold.until_ms
         };
         // Stop submitting if no worker can reach the foreman, because new workers would fail too.
-        let cut_off = self
+        let failed_to_connect = self
             .jobs
             .values()
             .filter(|job| !job.connect_error.is_empty());
-        let is_cut_off = cut_off.count() >= CUT_OFF_JOBS_MAX
+        let is_foreman_unreachable = failed_to_connect.count() >= CONNECT_FAILURES_MAX
             && self.jobs.values().all(|job| job.connected_ms.is_none());
         self.jobs.len() < self.jobs_max(now, definition)
-            && !is_cut_off
+            && !is_foreman_unreachable
             && queued < queued_max
             && !self.jobs.values().any(is_probe)
     }
@@ -327,8 +327,8 @@ impl Pool {
         let hosts = hosts.iter().copied().filter(|host| {
             let avoided = self.avoided_hosts.get(*host);
             // `drained_hosts` lists the hosts on which no worker should start.
-            let is_drained = self.any_name_matches_host(&self.drained_hosts, host);
-            !is_drained
+            let is_barred = self.any_name_matches_host(&self.drained_hosts, host);
+            !is_barred
                 && avoided.is_none_or(|until| *until <= now)
                 && workers_on(host) < workers_per_host_max
         });
@@ -448,7 +448,7 @@ pub(crate) const INSTANCE_START_MS: u64 = 30 * 60_000;
 pub(crate) const SETTLE_MS: u64 = 5_000;
 /// Submission stops once this many jobs cannot reach the foreman. A single failure may just be a
 /// bad node.
-const CUT_OFF_JOBS_MAX: usize = 2;
+const CONNECT_FAILURES_MAX: usize = 2;
 /// How long an unused job is kept after no task needs it any more.
 const UNNEEDED_MS: u64 = 20_000;
 /// How long a cancelled job may take to exit before it is killed.

@@ -255,7 +255,7 @@ impl Pool {
         match answer {
             Ok(id) => {
                 (job.id, job.cluster) = (Some(id.number), id.cluster);
-                job.live.has_fresh_number = true;
+                job.live.has_confirmed_id = true;
                 if job.state == JobState::Submitting {
                     // A worker on an SSH or local host starts at once, without a queue.
                     job.state = match job.host {
@@ -316,12 +316,15 @@ impl Pool {
         request: JobRequest,
         reason: &str,
     ) -> bool {
-        let is_new = self.request_holds.iter().all(|(held, _)| *held != request);
+        let is_new = self
+            .request_holds
+            .iter()
+            .all(|(refused, _)| *refused != request);
         if let Some(limit_ms) = request.time_limit_ms.filter(|_| is_new) {
             // Drop the entries for longer time limits. If this limit is refused, longer limits
             // would be refused too.
-            self.request_holds.retain(|(held, _)| {
-                held.shape != request.shape || held.time_limit_ms < Some(limit_ms)
+            self.request_holds.retain(|(refused, _)| {
+                refused.shape != request.shape || refused.time_limit_ms < Some(limit_ms)
             });
         }
         if is_new
@@ -330,18 +333,19 @@ impl Pool {
         {
             self.request_holds.push((request, SubmitBackoff::default()));
         }
-        let held = self
+        let refused = self
             .request_holds
             .iter_mut()
-            .find(|(held, _)| *held == request);
-        held.map(|(_, hold)| {
-            // Count only one refusal, because jobs that were submitted together are all refused
-            // together.
-            if !hold.is_blocking(now) {
-                hold.record_refusal(now, reason);
-            }
-        })
-        .is_some()
+            .find(|(refused, _)| *refused == request);
+        refused
+            .map(|(_, backoff)| {
+                // Count only one refusal, because jobs that were submitted together are all refused
+                // together.
+                if !backoff.is_blocking(now) {
+                    backoff.record_refusal(now, reason);
+                }
+            })
+            .is_some()
     }
 
     /// Returns whether this pool equals `other`, ignoring time accounting and other derived state.

@@ -28,10 +28,10 @@ fi
 /// Returns shell code that runs `prolog`. The code reports a failure, and also exits if
 /// `definition.checks_prolog` is set.
 pub(crate) fn prolog_lines(definition: &Definition, prolog: &str) -> String {
-    // In a bash login shell, `prolog.bash` runs the prolog. `plain_sh_code` is for nodes without
-    // bash. In its checking variant, `set -e` exits at the first failed command, and the `EXIT`
-    // trap reports the failure.
+    // `plain_sh_code` runs the prolog on nodes without bash. Other nodes use `prolog.bash`.
     let (on_failure, plain_sh_code) = if definition.checks_prolog {
+        // `set -e` exits at the first failed command, and the `EXIT` trap reports the failure.
+
         (
             "exit 1",
             "trap 'muster_failed \"$muster_prolog\" $?' EXIT\nset -e\neval \"$muster_prolog\n:\"\nset +e\ntrap - EXIT\n",

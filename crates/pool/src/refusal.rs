@@ -66,14 +66,14 @@ impl Pool {
     /// Returns the refusal that has stopped some or all submissions until the user resumes the
     /// pool.
     pub fn final_refusal(&self) -> Option<&str> {
-        let mut holds = self
+        let mut backoffs = self
             .request_holds
             .iter()
-            .map(|(_, hold)| hold)
+            .map(|(_, backoff)| backoff)
             .chain([&self.hold]);
-        holds
-            .find(|hold| hold.is_final)
-            .map(|hold| hold.reason.as_str())
+        backoffs
+            .find(|backoff| backoff.is_final)
+            .map(|backoff| backoff.reason.as_str())
     }
 
     /// Returns a copy of `tasks`, enlarged so that its job can also run the `waiting` tasks of
@@ -179,11 +179,12 @@ impl Pool {
         match self
             .request_holds
             .iter()
-            .find(|(refused_request, hold)| *refused_request == request && hold.is_blocking(now))
-        {
-            Some((_, hold)) => Err(format!(
+            .find(|(refused_request, backoff)| {
+                *refused_request == request && backoff.is_blocking(now)
+            }) {
+            Some((_, backoff)) => Err(format!(
                 "the job that some waiting tasks need was refused: {}",
-                hold.reason
+                backoff.reason
             )),
             None => Ok(ProposedJob {
                 request,
@@ -201,14 +202,14 @@ impl Pool {
         let mut requests = (0..HALVINGS_MAX).map(|halvings| {
             JobRequest::for_tasks(definition, tasks, (max_tasks >> halvings).max(1))
         });
-        let accepted = requests.find(|request| {
+        let not_refused = requests.find(|request| {
             self.request_holds
                 .iter()
                 .all(|(refused_request, _)| refused_request.shape != request.shape)
         });
         // `request_holds` can store only a few refusals. Once several are stored, do not risk more
         // on large jobs, and fall back to a single task's size.
-        accepted
+        not_refused
             .filter(|_| self.request_holds.len() <= HALVINGS_MAX)
             .unwrap_or_else(|| JobRequest::for_tasks(definition, tasks, 1))
     }
@@ -227,14 +228,14 @@ impl Pool {
             // more. Keep skipping them for `TIME_REFUSAL_MS` after the back-off, so that the pool
             // has time to try all shorter limits. A refused job that had no time limit counts only
             // during its back-off.
-            let rules_out = |(refused_request, hold): &&(JobRequest, SubmitBackoff)| {
+            let rules_out = |(refused_request, backoff): &&(JobRequest, SubmitBackoff)| {
                 refused_request.shape == request.shape
                     && refused_request.time_limit_ms <= request.time_limit_ms
-                    && (hold.is_final || now < hold.until_ms + TIME_REFUSAL_MS)
-                    && (refused_request.time_limit_ms.is_some() || hold.is_blocking(now))
+                    && (backoff.is_final || now < backoff.until_ms + TIME_REFUSAL_MS)
+                    && (refused_request.time_limit_ms.is_some() || backoff.is_blocking(now))
             };
             match self.request_holds.iter().find(rules_out) {
-                Some((_, hold)) => reason = &hold.reason,
+                Some((_, backoff)) => reason = &backoff.reason,
                 None => return Ok(request),
             }
         }

@@ -47,7 +47,7 @@ impl Pool {
         if definition.desired == Desired::Running {
             // A surplus job is one whose tasks ran elsewhere before it started. Spare the oldest
             // job until its idle timeout, so that the next task need not wait in the batch queue.
-            let younger_jobs = self.working_jobs().skip(1);
+            let younger_jobs = self.connected_jobs().skip(1);
             let surplus =
                 younger_jobs.filter(|(_, job)| job.is_surplus(now) && !job.stays_when_idle);
             retired.extend(surplus.map(|(number, _)| *number));
@@ -92,8 +92,14 @@ impl Pool {
         // these resources is kept, because it would only be replaced by an identical job,
         // endlessly.
         let replacement = || {
-            let sized = self.largest_in_size_class(now, definition, proposals.first()?.0, waiting);
-            Some(self.propose(now, definition, &sized).ok()?.request.shape)
+            let largest_tasks =
+                self.largest_in_size_class(now, definition, proposals.first()?.0, waiting);
+            Some(
+                self.propose(now, definition, &largest_tasks)
+                    .ok()?
+                    .request
+                    .shape,
+            )
         };
         // A job is undersized if it is at least half idle, and there is a larger proposal that:
         // - has the same GPUs and, if the tasks use no GPU, the same cores;
@@ -120,7 +126,7 @@ impl Pool {
                                 >= 2 * capacity(job, tasks)
                     })
         };
-        let smaller = self.working_jobs().filter(|(_, job)| {
+        let smaller = self.connected_jobs().filter(|(_, job)| {
             proposals
                 .iter()
                 .any(|(_, proposal)| proposal.is_larger_than(job))
@@ -221,7 +227,7 @@ impl Pool {
     }
 
     /// Returns the jobs whose workers are connected and have not been told to exit, oldest first.
-    fn working_jobs(&self) -> impl Iterator<Item = (&u64, &Job)> {
+    fn connected_jobs(&self) -> impl Iterator<Item = (&u64, &Job)> {
         self.jobs
             .iter()
             .filter(|(_, job)| job.connected_ms.is_some() && job.cancelled_ms.is_none())

@@ -61,7 +61,7 @@ fn qsub_jobs_request_only_unspecified_resources() {
 fn a_job_is_retired_if_its_memory_leaves_granted_cores_idle() {
     // The job has memory for one 1-core task. If it is granted 4 cores, 3 stay idle, so the pool
     // retires it: the job gets no more tasks and is then replaced.
-    for (cores, retired) in [(1, 0), (4, 1)] {
+    for (cores, retired_count) in [(1, 0), (4, 1)] {
         let (definition, mut pool) = (definition(BatchSystem::Slurm, "-p whole"), Pool::default());
         pool.plan(NOW, &definition, &[tasks(1)]);
         pool.record_submission(1, Ok("7".to_owned().into()));
@@ -99,7 +99,7 @@ fn a_job_is_retired_if_its_memory_leaves_granted_cores_idle() {
             ],
         );
 
-        assert_eq!(pool.retired_jobs().count(), retired);
+        assert_eq!(pool.retired_jobs().count(), retired_count);
     }
 }
 

@@ -20,12 +20,12 @@ use muster_proto::wire::WaitingTasks;
 use muster_proto::{Resources, Span};
 
 #[test]
-fn any_rejection_while_other_jobs_work_is_a_job_limit() {
+fn any_refusal_while_other_jobs_work_is_a_job_limit() {
     let mut site = Site::new(BatchSystem::Slurm);
     site.jobs_max = 2;
     site.run_for(10 * 3_600);
     assert_eq!(site.jobs.len(), 2);
-    assert!(site.refused < 20, "{} refusals", site.refused);
+    assert!(site.refused_jobs < 20, "{} refusals", site.refused_jobs);
     assert_eq!(
         site.pool.startable_workers(site.now, &site.definition),
         1,
@@ -47,7 +47,7 @@ fn any_rejection_while_other_jobs_work_is_a_job_limit() {
 }
 
 #[test]
-fn s3_a_full_pool_drains_one_worker_for_a_wider_task_and_kills_no_task() {
+fn s3_a_full_pool_retires_one_job_for_a_wider_task_and_kills_no_task() {
     let mut site = Site::new(BatchSystem::Slurm);
     site.run_for(60);
     assert_eq!(site.pool.retired_jobs().count(), 0);
@@ -71,7 +71,7 @@ fn s3_a_full_pool_drains_one_worker_for_a_wider_task_and_kills_no_task() {
 }
 
 #[test]
-fn a_draining_worker_returns_to_service_when_the_wider_task_is_gone() {
+fn a_retired_job_returns_to_service_when_the_wider_task_is_gone() {
     let mut site = Site::new(BatchSystem::Slurm);
     site.run_for(60);
     for (cores, retired) in [(2, 1), (1, 0)] {
@@ -125,7 +125,7 @@ fn a_resumed_pool_cancels_the_jobs_that_cannot_connect() {
 #[test]
 fn per_user_job_limit_never_pauses_the_pool() {
     let mut site = Site::new(BatchSystem::Slurm);
-    (site.jobs_max, site.refusal) = (0, "sbatch: error: QOSMaxSubmitJobPerUserLimit");
+    (site.jobs_max, site.refusal_message) = (0, "sbatch: error: QOSMaxSubmitJobPerUserLimit");
     site.run_for(5 * 3_600);
     site.jobs_max = 9;
     site.run_for(3_700);
@@ -148,7 +148,7 @@ fn task_that_exceeded_a_time_limit_gets_the_longest_allowed_job() {
         let limits = site.pool.jobs.values().filter_map(|job| job.time_limit_ms);
         assert_eq!(limits.map(|ms| ms / 60_000).next(), expected_minutes);
         assert_eq!(site.refusal_reason().is_some(), expected_minutes.is_none());
-        assert!(site.refused <= 3);
+        assert!(site.refused_jobs <= 3);
     }
 }
 
@@ -402,9 +402,9 @@ struct Site {
     jobs_max: usize,
     /// The longest time limit that the batch system accepts.
     minutes_max: u64,
-    refusal: &'static str,
+    refusal_message: &'static str,
     accepted_jobs: u32,
-    refused: u32,
+    refused_jobs: u32,
 }
 
 impl Site {
@@ -426,9 +426,9 @@ impl Site {
             ended: BTreeMap::new(),
             jobs_max: usize::MAX,
             minutes_max: u64::MAX,
-            refusal: "no",
+            refusal_message: "no",
             accepted_jobs: 0,
-            refused: 0,
+            refused_jobs: 0,
         }
     }
 
@@ -445,9 +445,9 @@ impl Site {
             if plan.list {
                 self.pool.apply_listing(now, definition, Ok(self.listing()));
             }
-            for question in self.pool.jobs_to_investigate(now) {
+            for stopped_job in self.pool.jobs_to_investigate(now) {
                 self.pool
-                    .record_end_finding(now, definition, question.number, None);
+                    .record_end_finding(now, definition, stopped_job.number, None);
             }
         }
     }
@@ -455,10 +455,10 @@ impl Site {
     fn submit(&mut self, number: u64) {
         let minutes = self.pool.jobs[&number].time_limit_ms.unwrap_or(0) / 60_000;
         if self.jobs.len() >= self.jobs_max || minutes > self.minutes_max {
-            self.refused += 1;
+            self.refused_jobs += 1;
             return self
                 .pool
-                .record_submission(number, Err(self.refusal.to_owned()));
+                .record_submission(number, Err(self.refusal_message.to_owned()));
         }
         self.accepted_jobs += 1;
         self.jobs.insert(number, "running");

@@ -33,7 +33,7 @@ struct FakeBatchSystem {
     rng: Rng,
     jobs: BTreeMap<u64, SimulatedJob>,
     submitted: BTreeSet<u64>,
-    waiting: u64,
+    waiting_tasks: u64,
     completed_tasks: u64,
 }
 
@@ -115,8 +115,8 @@ impl FakeBatchSystem {
                 job.task_until_ms = 0;
                 job.idle_since_ms = now;
             }
-            if job.task_until_ms == 0 && self.waiting > 0 {
-                self.waiting -= 1;
+            if job.task_until_ms == 0 && self.waiting_tasks > 0 {
+                self.waiting_tasks -= 1;
                 job.task_until_ms = now + 120_000;
             }
             if job.task_until_ms == 0 && now >= job.idle_since_ms + definition.idle_ms {
@@ -159,7 +159,7 @@ fn simulate_day(seed: u64) -> (Pool, FakeBatchSystem) {
         rng: Rng::new(seed),
         jobs: BTreeMap::new(),
         submitted: BTreeSet::new(),
-        waiting: 0,
+        waiting_tasks: 0,
         completed_tasks: 0,
     };
     let mut logged = JobTime::default();
@@ -170,7 +170,7 @@ fn simulate_day(seed: u64) -> (Pool, FakeBatchSystem) {
         now += 2_000;
         // 200 tasks arrive about every 15 minutes.
         if now < end && batch.one_in(450) {
-            batch.waiting += 200;
+            batch.waiting_tasks += 200;
         }
         if now >= end {
             definition.desired = Desired::Removed;
@@ -184,7 +184,7 @@ fn simulate_day(seed: u64) -> (Pool, FakeBatchSystem) {
         let waiting = WaitingTasks {
             resources: Resources::cores(1),
             span: Span::secs(120),
-            count: batch.waiting,
+            count: batch.waiting_tasks,
             ..WaitingTasks::default()
         };
         let plan = pool.plan(now, &definition, std::slice::from_ref(&waiting));
@@ -239,11 +239,13 @@ fn check_days(seeds: std::ops::RangeInclusive<u64>) {
             "seed {seed}: {} jobs, {} tasks, {} waiting, {time:?} {:?}",
             batch.submitted.len(),
             batch.completed_tasks,
-            batch.waiting,
+            batch.waiting_tasks,
             pool.hold
         );
         assert!(
-            batch.submitted.len() > 800 && batch.completed_tasks > 10_000 && batch.waiting < 5_000
+            batch.submitted.len() > 800
+                && batch.completed_tasks > 10_000
+                && batch.waiting_tasks < 5_000
         );
         assert!(time.used > time.idle, "{time:?}");
     }

@@ -38,8 +38,8 @@ fn parse_listing(system: BatchSystem, stdout: &str) -> Vec<(String, ListedState,
         .collect()
 }
 
-fn job(name: &str, state: ListedState, reason: &str) -> (String, ListedState, String) {
-    (name.to_owned(), state, reason.to_owned())
+fn job(id_and_name: &str, state: ListedState, reason: &str) -> (String, ListedState, String) {
+    (id_and_name.to_owned(), state, reason.to_owned())
 }
 
 #[test]

@@ -199,17 +199,17 @@ mod tests {
         let mut numbering = Numbering::consecutive(MasterId(7), 3);
         numbering.last_used = TaskId(100);
         // Incarnation n then issues only task n, until there are too many ranges to keep.
-        let starts = 101..=200 + ISSUED_RANGES_MAX as u64;
-        for start in starts.clone() {
-            numbering.incarnation = Incarnation(start);
-            numbering.issue_up_to(TaskId(start), Epoch(1));
+        let numbers = 101..=200 + ISSUED_RANGES_MAX as u64;
+        for task_number in numbers.clone() {
+            numbering.incarnation = Incarnation(task_number);
+            numbering.issue_up_to(TaskId(task_number), Epoch(1));
         }
         let knows_identity = |number| {
             let (task, incarnation) = (TaskId(number), Incarnation(number));
             numbering.contains(TaskIdentity { task, incarnation })
         };
-        assert!(numbering.is_valid() && knows_identity(*starts.end()) && !knows_identity(101));
-        assert!(starts.map(TaskId).all(|task| numbering.is_issued(task)));
+        assert!(numbering.is_valid() && knows_identity(*numbers.end()) && !knows_identity(101));
+        assert!(numbers.map(TaskId).all(|task| numbering.is_issued(task)));
         assert!(numbering.is_skipped(TaskId(4)) && numbering.is_skipped(TaskId(100)));
         assert_eq!(numbering.last_up_to(TaskId(100)), Some(TaskId(3)));
     }

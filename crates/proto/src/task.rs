@@ -4,6 +4,7 @@
 //! tasks that it depends on. A task is leased ahead if a site receives it before its predecessors
 //! have finished. A scheduler's children are the workers and foremen to which it gives tasks.
 
+mod argv;
 mod changes;
 mod destination;
 mod direct_files;
@@ -14,10 +15,10 @@ pub mod variables;
 
 use std::sync::Arc;
 
-use arcstr::ArcStr;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 pub use thin_vec::ThinVec;
 
+pub use argv::{Argv, InvalidArgv};
 pub use changes::{FailureLimit, TaskChanges};
 pub use destination::{DataPlace, SiteDestination};
 pub use direct_files::{DirectInput, direct_output_path};
@@ -29,7 +30,6 @@ use crate::allocation::AllocationMode;
 use crate::counted::Counted;
 use crate::digest::Digest;
 use crate::ids::TaskId;
-use crate::limits::{WORD_BYTES_MAX, WORDS_BYTES_MAX};
 use crate::path::RelPath;
 use crate::resources::Resources;
 use crate::submit::{OutputDir, SubmitKey};
@@ -277,84 +277,6 @@ impl Command {
             Command::Exec(argv) | Command::Call(argv) => Some(argv),
             Command::Noop => None,
         }
-    }
-}
-
-/// A program and its arguments in one string, separated by NUL.
-///
-/// An argument cannot contain NUL, because no program could receive it. One allocation therefore
-/// holds all arguments, and is shared by all tasks that use them.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-#[serde(transparent)]
-pub struct Argv(ArcStr);
-
-/// The reason why arguments cannot form a command line.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum InvalidArgv {
-    #[error("an argument has a NUL character")]
-    Nul,
-    /// The arguments together exceed [`WORDS_BYTES_MAX`].
-    #[error("the command line is longer than the limit of {WORDS_BYTES_MAX} bytes")]
-    Long,
-}
-
-impl Argv {
-    /// Creates a command line from a program and its arguments.
-    ///
-    /// # Errors
-    /// Fails if an argument contains a NUL byte, or the arguments together are too long.
-    pub fn new<S: AsRef<str>>(args: &[S]) -> Result<Self, InvalidArgv> {
-        let mut text = String::new();
-        for (i, arg) in args.iter().enumerate() {
-            if arg.as_ref().contains('\0') {
-                return Err(InvalidArgv::Nul);
-            }
-            if i > 0 {
-                text.push('\0');
-            }
-            text.push_str(arg.as_ref());
-        }
-        if text.len() > WORDS_BYTES_MAX {
-            return Err(InvalidArgv::Long);
-        }
-        Ok(Self(text.into()))
-    }
-
-    /// Returns the command line truncated to [`WORD_BYTES_MAX`], for listings.
-    pub fn shortened(&self) -> Argv {
-        if self.0.len() <= WORD_BYTES_MAX {
-            return self.clone();
-        }
-        // Leave four bytes for the NUL separator and the `...`.
-        let mut ends = (0..=WORD_BYTES_MAX - 4).rev();
-        let end = ends
-            .find(|offset| self.0.is_char_boundary(*offset))
-            .unwrap_or(0);
-        Self(format!("{}\0...", &self.0[..end]).into())
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    /// Returns the arguments as one string, separated by NUL.
-    pub fn as_str(&self) -> &str {
-        &self.0
-    }
-
-    /// The program and its arguments.
-    pub fn iter(&self) -> impl Iterator<Item = &str> {
-        self.0.split('\0').filter(|_| !self.0.is_empty())
-    }
-}
-
-impl<'de> Deserialize<'de> for Argv {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let text = <&str>::deserialize(deserializer)?;
-        if text.len() > WORDS_BYTES_MAX {
-            return Err(serde::de::Error::custom(InvalidArgv::Long));
-        }
-        Ok(Self(text.into()))
     }
 }
 
@@ -633,7 +555,7 @@ impl TaskBody {
     pub fn files(&self) -> impl Iterator<Item = &InputFile> + Clone {
         self.submitted_files().chain(ProgressFiles {
             progress: self.progress.as_deref(),
-            rest: Vec::new(),
+            remaining_files: Vec::new(),
         })
     }
 
@@ -680,7 +602,7 @@ impl TaskBody {
     /// Returns a cheap upper bound on the encoded size in bytes, which is used to split batches.
     #[inline]
     pub fn weight(&self) -> usize {
-        self.argv.0.len()
+        self.argv.as_str().len()
             + files_weight(self.submitted_files(), &self.outputs)
             + self
                 .dependencies
@@ -703,7 +625,7 @@ impl TaskBody {
 #[derive(Clone)]
 struct ProgressFiles<'a> {
     progress: Option<&'a TaskProgress>,
-    rest: Vec<&'a InputFile>,
+    remaining_files: Vec<&'a InputFile>,
 }
 
 impl<'a> Iterator for ProgressFiles<'a> {
@@ -712,9 +634,9 @@ impl<'a> Iterator for ProgressFiles<'a> {
     #[inline]
     fn next(&mut self) -> Option<&'a InputFile> {
         if let Some(progress) = self.progress.take() {
-            self.rest = progress.files().collect();
+            self.remaining_files = progress.files().collect();
         }
-        self.rest.pop()
+        self.remaining_files.pop()
     }
 }
 
@@ -767,7 +689,7 @@ impl Template {
             .chain(&self.batch_job)
             .chain(&self.direct_dir)
             .chain([&self.category]);
-        self.command.argv().map_or(0, |argv| argv.0.len())
+        self.command.argv().map_or(0, |argv| argv.as_str().len())
             + in_place
             + self
                 .counted

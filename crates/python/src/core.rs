@@ -158,7 +158,7 @@ impl Core {
 
     /// Removes and returns what followed tasks have written.
     fn take_written(&self) -> Vec<Written> {
-        let parts = self.0.state().take_written().into_iter();
+        let parts = self.0.state().take_live_output().into_iter();
         parts.map(Written::from).collect()
     }
 

@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 
 use muster_frontend::StreamContents;
-use muster_frontend::queue::{EndedTask, OutputDestination, TaskError, WrittenPart};
+use muster_frontend::queue::{EndedTask, LiveChunk, OutputDestination, TaskError};
 use muster_proto::text::error_excerpt::ErrorExcerpt;
 use muster_proto::wire::OutputSource;
 use pyo3::prelude::*;
@@ -18,10 +18,10 @@ pub struct Outcome(EndedTask);
 /// A part of what a running task has written to a standard stream.
 #[pyclass(frozen, module = "muster._core")]
 #[derive(Debug)]
-pub struct Written(WrittenPart);
+pub struct Written(LiveChunk);
 
-impl From<WrittenPart> for Written {
-    fn from(part: WrittenPart) -> Written {
+impl From<LiveChunk> for Written {
+    fn from(part: LiveChunk) -> Written {
         Written(part)
     }
 }
@@ -216,7 +216,7 @@ impl Outcome {
     /// Whether standard output and standard error are incomplete, because they come from a record.
     #[getter]
     fn cut_streams(&self) -> (bool, bool) {
-        self.0.downloaded.cut_streams.into()
+        self.0.downloaded.truncated_streams.into()
     }
 
     /// All that was written to standard output.

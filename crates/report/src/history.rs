@@ -51,7 +51,7 @@ pub struct History {
     /// Total number of attempts of the tasks that have ended.
     pub attempts: u64,
     /// The number of attempts that were followed by another attempt, by cause.
-    pub repeated: BTreeMap<String, u64>,
+    pub repeated_attempts: BTreeMap<String, u64>,
     /// The total core time in seconds, counting only the last attempt of each ended task.
     pub core_s: f64,
     /// Task counts over time.
@@ -70,7 +70,7 @@ pub struct History {
     /// A min-heap of the slowest tasks: run time in milliseconds, task ID and description.
     slowest: BinaryHeap<Reverse<(u64, u64, String)>>,
     /// The number of lines that could not be parsed.
-    pub unreadable: u64,
+    pub unreadable_lines: u64,
 }
 
 /// Statistics for the ended tasks of one site or category.
@@ -123,7 +123,7 @@ impl History {
     pub fn add_line(&mut self, line: &str) {
         match parse_event(line) {
             Some(event) => self.add(&event),
-            None => self.unreadable += 1,
+            None => self.unreadable_lines += 1,
         }
     }
 
@@ -154,7 +154,7 @@ impl History {
                 self.add_submitted(new_retries.count() as u64, *retried_ms);
             }
             Event::AttemptRepeated { cause, .. } => {
-                *bounded_entry(&mut self.repeated, cause.clone(), CAUSES_MAX) += 1;
+                *bounded_entry(&mut self.repeated_attempts, cause.clone(), CAUSES_MAX) += 1;
             }
             Event::SlotsChanged {
                 site,
@@ -320,18 +320,18 @@ impl History {
     /// Returns a warning if tasks used less than half of the core time that workers offered while
     /// tasks were queued.
     fn warn_of_idle_cores(&self) -> Option<String> {
-        let queued = self
+        let samples_with_queue = self
             .load
             .samples()
             .iter()
             .filter(|sample| sample.phases.queued > 0);
-        let offered: f64 = queued
+        let offered_core_s: f64 = samples_with_queue
             .map(|sample| self.slots.core_seconds(sample.begin_ms(), sample.at_ms))
             .sum::<Option<f64>>()?;
-        (offered > 60.0 && self.core_s < offered / 2.0).then(|| {
+        (offered_core_s > 60.0 && self.core_s < offered_core_s / 2.0).then(|| {
             format!(
                 "While tasks were queued, workers offered {} of core time, but tasks used only {}. The rest was idle, or went to other projects.",
-                crate::amounts::seconds(offered), crate::amounts::seconds(self.core_s)
+                crate::amounts::seconds(offered_core_s), crate::amounts::seconds(self.core_s)
             )
         })
     }

@@ -53,7 +53,7 @@ pub struct LiveProject {
 
 impl LiveProject {
     /// Sets both the status and the overview from a status reply taken at `at_ms`.
-    pub fn add(&mut self, at_ms: u64, status: StatusReply) {
+    pub fn set_overview_and_status(&mut self, at_ms: u64, status: StatusReply) {
         self.set_overview(Overview {
             at_ms,
             status: status.clone(),
@@ -72,8 +72,9 @@ impl LiveProject {
             return;
         }
         // The new sample covers the time since the last sample only if tasks were running then.
-        let busy = last.filter(|last| last.phases.running > 0);
-        let span_ms = busy.map_or(0, |last| at_ms.saturating_sub(last.at_ms).min(SPAN_MAX_MS));
+        let last_busy_sample = last.filter(|last| last.phases.running > 0);
+        let span_ms =
+            last_busy_sample.map_or(0, |last| at_ms.saturating_sub(last.at_ms).min(SPAN_MAX_MS));
         let mut sample = LoadSample {
             at_ms,
             span_ms,

@@ -49,7 +49,7 @@ pub fn px(value: f64) -> String {
 
 impl Tag {
     /// Adds an attribute.
-    pub fn with(mut self, name: &'static str, value: impl Display) -> Tag {
+    pub fn attr(mut self, name: &'static str, value: impl Display) -> Tag {
         let mut escaped = String::new();
         escape(&value.to_string(), &mut escaped);
         // Writing to a String cannot fail.
@@ -58,8 +58,8 @@ impl Tag {
     }
 
     /// Adds a coordinate or length.
-    pub fn at(self, name: &'static str, value: f64) -> Tag {
-        self.with(name, px(value))
+    pub fn coord(self, name: &'static str, value: f64) -> Tag {
+        self.attr(name, px(value))
     }
 
     /// Closes the element without content.
@@ -115,7 +115,7 @@ mod tests {
     #[test]
     fn text_and_attributes_are_escaped() {
         let hostile = "</td><script>alert('x' & \"y\")</script>\u{1b}[2J";
-        let cell = tag("td").with("title", hostile).text(hostile);
+        let cell = tag("td").attr("title", hostile).text(hostile);
         let escaped = "&lt;/td&gt;&lt;script&gt;alert(&#39;x&#39; &amp; &quot;y&quot;)&lt;/script&gt;\u{fffd}[2J";
         assert_eq!(
             cell.as_str(),

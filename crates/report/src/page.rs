@@ -8,7 +8,7 @@ pub struct Headline {
     /// The number with its unit.
     pub number: String,
     /// The label of the number.
-    pub what: String,
+    pub label: String,
 }
 
 /// Renders a complete HTML document: the title, the introductory paragraph `lead`, then `sections`.
@@ -16,10 +16,10 @@ pub struct Headline {
 /// The page's content security policy forbids scripts and external resources.
 pub fn page(title: &str, lead: &str, sections: impl IntoIterator<Item = Markup>) -> String {
     let head = tag("head").holding([
-        tag("meta").with("charset", "utf-8").empty(),
+        tag("meta").attr("charset", "utf-8").empty(),
         tag("meta")
-            .with("http-equiv", "Content-Security-Policy")
-            .with("content", POLICY)
+            .attr("http-equiv", "Content-Security-Policy")
+            .attr("content", POLICY)
             .empty(),
         meta("viewport", "width=device-width, initial-scale=1"),
         meta("color-scheme", "light dark"),
@@ -29,14 +29,14 @@ pub fn page(title: &str, lead: &str, sections: impl IntoIterator<Item = Markup>)
     ]);
     let header = tag("header").holding([tag("h1").text(title), tag("p").text(lead)]);
     let body = tag("body").holding([header, tag("main").holding(sections)]);
-    let html = tag("html").with("lang", "en").holding([head, body]);
+    let html = tag("html").attr("lang", "en").holding([head, body]);
     format!("<!doctype html>\n{}", html.as_str())
 }
 
 fn meta(name: &str, content: &str) -> Markup {
     tag("meta")
-        .with("name", name)
-        .with("content", content)
+        .attr("name", name)
+        .attr("content", content)
         .empty()
 }
 
@@ -46,22 +46,22 @@ fn meta(name: &str, content: &str) -> Markup {
 /// The page has no content security policy tag, because the server sends the policy.
 pub fn live_page(title: &str, navigation: Markup, sections: Markup) -> String {
     let head = tag("head").holding([
-        tag("meta").with("charset", "utf-8").empty(),
+        tag("meta").attr("charset", "utf-8").empty(),
         meta("viewport", "width=device-width, initial-scale=1"),
         meta("color-scheme", "light dark"),
         tag("title").text(title),
         tag("link")
-            .with("rel", "stylesheet")
-            .with("href", "/page.css")
+            .attr("rel", "stylesheet")
+            .attr("href", "/page.css")
             .empty(),
         tag("script")
-            .with("src", "/live.js")
-            .with("defer", "")
+            .attr("src", "/live.js")
+            .attr("defer", "")
             .holding([]),
     ]);
     let header = tag("header").holding([tag("h1").text(title), navigation]);
     let body = tag("body").holding([header, tag("main").holding([sections])]);
-    let html = tag("html").with("lang", "en").holding([head, body]);
+    let html = tag("html").attr("lang", "en").holding([head, body]);
     format!("<!doctype html>\n{}", html.as_str())
 }
 
@@ -75,18 +75,18 @@ pub fn section(heading: &str, parts: impl IntoIterator<Item = Markup>) -> Markup
 
 /// Places parts side by side where the page is wide enough.
 pub fn side_by_side(parts: impl IntoIterator<Item = Markup>) -> Markup {
-    tag("div").with("class", "beside").holding(parts)
+    tag("div").attr("class", "beside").holding(parts)
 }
 
 /// Makes a row of key figures.
 pub fn headlines(numbers: &[Headline]) -> Markup {
     let items = numbers.iter().map(|headline| {
         tag("div").holding([
-            tag("dt").text(&headline.what),
+            tag("dt").text(&headline.label),
             tag("dd").text(&headline.number),
         ])
     });
-    tag("dl").with("class", "headlines").holding(items)
+    tag("dl").attr("class", "headlines").holding(items)
 }
 
 /// Renders a list of statements, each marked with the result of checking it.
@@ -97,13 +97,13 @@ pub fn checks<'a>(sentences: impl IntoIterator<Item = (CheckResult, &'a str)>) -
             CheckResult::NotOk => "bad",
             CheckResult::Open => "open",
         };
-        tag("li").with("class", class).holding([
+        tag("li").attr("class", class).holding([
             tag("b").text(check.word()),
             text(" "),
             text(sentence),
         ])
     });
-    tag("ul").with("class", "checks").holding(items)
+    tag("ul").attr("class", "checks").holding(items)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -65,21 +65,21 @@ impl Table {
         let kinds = (0..self.columns.len()).map(|column| self.kind(column));
         let classes: Vec<Option<&str>> = kinds.map(ColumnKind::class).collect();
         let head = tag("tr").holding(self.columns.iter().zip(&classes).map(|(name, class)| {
-            let cell = tag("th").with("scope", "col");
+            let cell = tag("th").attr("scope", "col");
             match class {
-                Some(_) => cell.with("class", "text").text(name),
+                Some(_) => cell.attr("class", "text").text(name),
                 None => cell.text(name),
             }
         }));
         let rows = self.rows.iter().enumerate().map(|(row, cells)| {
             let cells = cells.iter().enumerate().map(|(column, cell)| {
                 let element = match (column, classes.get(column).copied().flatten()) {
-                    (0, _) => tag("th").with("scope", "row"),
-                    (_, Some(class)) => tag("td").with("class", class),
+                    (0, _) => tag("th").attr("scope", "row"),
+                    (_, Some(class)) => tag("td").attr("class", class),
                     (_, None) => tag("td"),
                 };
                 match self.links.get(&(row, column)) {
-                    Some(address) => element.holding([tag("a").with("href", address).text(cell)]),
+                    Some(address) => element.holding([tag("a").attr("href", address).text(cell)]),
                     None => element.text(cell),
                 }
             });
@@ -92,8 +92,8 @@ impl Table {
         ]);
         // Wide tables scroll on small screens, so make them focusable for keyboard users.
         tag("div")
-            .with("class", "table")
-            .with("tabindex", "0")
+            .attr("class", "table")
+            .attr("tabindex", "0")
             .holding([table])
     }
 
@@ -111,7 +111,7 @@ impl Table {
     }
 
     /// Renders the table for a terminal, without its caption. Text is aligned left, numbers right.
-    pub fn columns_plain(&self) -> String {
+    pub fn plain_without_caption(&self) -> String {
         self.align(|kind| kind != ColumnKind::Numbers)
     }
 

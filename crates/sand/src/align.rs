@@ -80,12 +80,12 @@ fn trace_back(
     [first, second]: [&[u8]; 2],
     end: [usize; 2],
     score: i32,
-    step: impl Fn(usize, usize) -> AlignmentStep,
+    step_at: impl Fn(usize, usize) -> AlignmentStep,
 ) -> Alignment {
     let [mut i, mut j] = end;
     let (mut steps, mut errors) = (Vec::new(), 0);
     while i > 0 && j > 0 {
-        let next = step(i, j);
+        let next = step_at(i, j);
         match next {
             AlignmentStep::Both => {
                 errors += i32::from(first[i - 1] != second[j - 1]);
@@ -144,20 +144,20 @@ fn end_ranges(method: Method, [width, height]: [usize; 2]) -> [[usize; 2]; 2] {
 }
 
 /// Returns the end cell `[i, j]` and score of the best overlap, or `None` if no score is positive.
-/// `column` and `row` look up scores in the last column and the last row.
+/// `last_column_score` and `last_row_score` look up scores in the last column and the last row.
 fn best_end(
     method: Method,
     size: [usize; 2],
-    column: impl Fn(usize) -> i32,
-    row: impl Fn(usize) -> i32,
+    last_column_score: impl Fn(usize) -> i32,
+    last_row_score: impl Fn(usize) -> i32,
 ) -> Option<([usize; 2], i32)> {
     let [width, height] = size;
     let [[j_min, j_max], [i_min, i_max]] = end_ranges(method, size);
     // A range with a single cell is treated as empty.
     let in_column = (j_min..=j_max).filter(|_| j_min != j_max);
     let in_row = (i_min..=i_max).filter(|_| i_min != i_max);
-    let ends = in_column.map(|j| ([width, j], column(j)));
-    let ends = ends.chain(in_row.map(|i| ([i, height], row(i))));
+    let ends = in_column.map(|j| ([width, j], last_column_score(j)));
+    let ends = ends.chain(in_row.map(|i| ([i, height], last_row_score(i))));
     // On a tie, the first cell wins.
     let best = ends.fold(None, |best: Option<([usize; 2], i32)>, end| match best {
         Some(best) if best.1 >= end.1 => Some(best),

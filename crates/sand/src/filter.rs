@@ -133,24 +133,24 @@ impl KmerSettings {
                 is_reverse,
                 start: start as u32,
             };
-            let value = self.sort_key(chosen);
+            let sort_key = self.sort_key(chosen);
             if window.len() == self.window {
                 window.pop_front();
             }
-            window.push_back((value, minimizer));
+            window.push_back((sort_key, minimizer));
             // Wait until the window is full, or until a short read has ended.
             let is_first_window = start + 1 == self.window.min(last_start + 1);
             if start + 1 < self.window && !is_first_window {
                 continue;
             }
-            let evicted = start.checked_sub(self.window);
+            let start_leaving_window = start.checked_sub(self.window);
             match smallest {
-                Some((smallest_value, _)) if value < smallest_value => {
-                    smallest = Some((value, minimizer));
+                Some((smallest_key, _)) if sort_key < smallest_key => {
+                    smallest = Some((sort_key, minimizer));
                     keep(minimizer);
                 }
                 // The previous minimizer is still in the window.
-                Some((_, previous)) if evicted != Some(previous.start as usize) => {}
+                Some((_, previous)) if start_leaving_window != Some(previous.start as usize) => {}
                 Some(_) | None => {
                     // Search the whole window. If the smallest k-mer occurs twice, choose the lower
                     // position modulo the window size, as SAND does.
@@ -290,7 +290,7 @@ mod tests {
         (0..36).map(read).collect()
     }
 
-    fn pieces() -> KmerSettings {
+    fn test_settings() -> KmerSettings {
         KmerSettings {
             length: 22,
             window: 22,
@@ -301,7 +301,7 @@ mod tests {
     #[test]
     fn reads_that_overlap_are_found_with_their_direction() {
         let reads = reads();
-        let candidate_pairs = candidates(&reads, &[], &pieces());
+        let candidate_pairs = candidates(&reads, &[], &test_settings());
         let pairs: Vec<(u32, u32)> = candidate_pairs
             .iter()
             .map(|pair| (pair.first, pair.second))
@@ -327,20 +327,20 @@ mod tests {
         let (first, second) = reads.split_at(20);
         let mut within_groups = 0;
         for group in [first, second] {
-            within_groups += candidates(group, &[], &pieces()).len();
+            within_groups += candidates(group, &[], &test_settings()).len();
         }
-        let between = candidates(second, first, &pieces());
+        let between = candidates(second, first, &test_settings());
         assert!(!between.is_empty());
         assert_eq!(
             within_groups + between.len(),
-            candidates(&reads, &[], &pieces()).len()
+            candidates(&reads, &[], &test_settings()).len()
         );
     }
 
     #[test]
     fn repeated_kmers_are_ignored() {
         let reads = reads();
-        let mut pieces = pieces();
+        let mut pieces = test_settings();
         let mut list = Vec::new();
         for read in &reads {
             for kmer in read.bases.windows(22) {

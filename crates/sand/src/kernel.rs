@@ -127,7 +127,7 @@ fn align(
             let width = 2.0 + options.max_errors * shorter as f64 / 2.0;
             let method = Method::Band {
                 offset: first_start - second_start,
-                width: (width as i32).max(BAND_MIN),
+                width: (width as i32).max(BAND_WIDTH_MIN),
             };
             (method, "banded")
         }
@@ -155,7 +155,7 @@ fn align(
     Ok(())
 }
 
-const BAND_MIN: i32 = 5;
+const BAND_WIDTH_MIN: i32 = 5;
 
 #[cfg(test)]
 mod tests {

@@ -89,10 +89,10 @@ pub fn read_packed(input: &mut impl BufRead) -> Result<Option<Read>, ReadsError>
     let damaged = || ReadsError::Damaged(String::from_utf8_lossy(&name).into_owned());
     let mut fields = rest.splitn(3, |byte| *byte == b' ');
     let mut number = || -> Option<usize> { str::from_utf8(fields.next()?).ok()?.parse().ok() };
-    let (Some(count), Some(bytes)) = (number(), number()) else {
+    let (Some(base_count), Some(bytes)) = (number(), number()) else {
         return Err(damaged());
     };
-    if bytes != count.div_ceil(4) {
+    if bytes != base_count.div_ceil(4) {
         return Err(damaged());
     }
     let mut packed = Vec::new();
@@ -106,9 +106,9 @@ pub fn read_packed(input: &mut impl BufRead) -> Result<Option<Read>, ReadsError>
         return Err(damaged());
     }
     packed.truncate(bytes);
-    packed.resize(count.div_ceil(8) * 2, 0);
+    packed.resize(base_count.div_ceil(8) * 2, 0);
     Ok(Some(Read {
-        bases: unpack(&packed, count),
+        bases: unpack(&packed, base_count),
         metadata: fields.next().unwrap_or_default().to_vec(),
         name,
     }))
@@ -207,12 +207,12 @@ fn pack(bases: &[u8]) -> Vec<u8> {
     packed
 }
 
-fn unpack(packed: &[u8], count: usize) -> Vec<u8> {
+fn unpack(packed: &[u8], base_count: usize) -> Vec<u8> {
     let base = |index| {
         let (byte, shift) = bit_position(index);
         packed[byte] >> shift & 3
     };
-    (0..count).map(base).collect()
+    (0..base_count).map(base).collect()
 }
 
 /// How many bytes of an invalid header are quoted in the error.

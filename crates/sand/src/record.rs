@@ -15,24 +15,24 @@ fn overhangs(alignment: &Alignment) -> (i32, i32, bool) {
     // The number of bases in each read after the aligned region.
     let [first_rest, second_rest] =
         [0, 1].map(|read| alignment.lengths[read] - 1 - alignment.ends[read]);
-    let start = first_start + second_start;
+    let a_hang = first_start + second_start;
     if second_start <= first_start && second_end <= first_end {
-        let end = if second_rest == 0 {
+        let b_hang = if second_rest == 0 {
             -first_rest
         } else {
             second_rest
         };
-        (start, end, first_rest >= second_rest)
+        (a_hang, b_hang, first_rest >= second_rest)
     } else if first_start <= second_start && first_end <= second_end {
         // The second read is on the left.
-        (-start, -first_rest, second_rest >= first_rest)
+        (-a_hang, -first_rest, second_rest >= first_rest)
     } else {
-        let end = if second_rest == 0 {
+        let b_hang = if second_rest == 0 {
             -first_rest
         } else {
             second_rest
         };
-        (start, end, false)
+        (a_hang, b_hang, false)
     }
 }
 
@@ -108,13 +108,13 @@ pub fn write_alignment(
             .and_then(|position| reads[read].get(position));
         base.map_or(b'*', |base| LETTERS[usize::from(*base)])
     };
-    let [first, second] = alignment.starts;
-    let prefix_len = first.max(second);
+    let [first_start, second_start] = alignment.starts;
+    let prefix_len = first_start.max(second_start);
     let mut letter_pairs: Vec<[u8; 2]> = (0..prefix_len)
         .map(|column| {
             [
-                letter(0, column - prefix_len + first),
-                letter(1, column - prefix_len + second),
+                letter(0, column - prefix_len + first_start),
+                letter(1, column - prefix_len + second_start),
             ]
         })
         .collect();
@@ -134,9 +134,9 @@ pub fn write_alignment(
     }
     let rest = (alignment.lengths[0] - i).max(alignment.lengths[1] - j);
     letter_pairs.extend((0..rest).map(|column| [letter(0, i + column), letter(1, j + column)]));
-    for part in letter_pairs.chunks(LINE_WIDTH) {
+    for block in letter_pairs.chunks(LINE_WIDTH) {
         for read in [0, 1] {
-            let line: Vec<u8> = part.iter().map(|pair| pair[read]).collect();
+            let line: Vec<u8> = block.iter().map(|pair| pair[read]).collect();
             output.write_all(&line)?;
             output.write_all(b"\n")?;
         }

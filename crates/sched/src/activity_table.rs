@@ -36,7 +36,7 @@ struct ChildActivity {
     child: ChildId,
     peer: Peer,
     host: String,
-    shape: Resources,
+    resources: Resources,
     is_draining: bool,
     wire_version: u16,
     exits_at: Option<Time>,
@@ -58,7 +58,7 @@ impl ActivityTable {
             child,
             peer,
             host: String::new(),
-            shape: Resources::default(),
+            resources: Resources::default(),
             is_draining: false,
             wire_version: 0,
             exits_at: None,
@@ -80,15 +80,15 @@ impl ActivityTable {
             child.host.clone_from(&offer.host);
             child.wire_version = muster_proto::legacy::version_of(offer.capabilities);
             child.is_draining = offer.shapes.is_empty();
-            child.shape = offer
+            child.resources = offer
                 .shapes
                 .first()
-                .map_or(child.shape, |(shape, _)| *shape);
+                .map_or(child.resources, |(shape, _)| *shape);
         }
     }
 
     /// Records the time at which a worker will exit.
-    pub fn set_end(&mut self, link: LinkId, exits_at: Time) {
+    pub fn set_exit_time(&mut self, link: LinkId, exits_at: Time) {
         if let Some(child) = self.children.get_mut(&link) {
             child.exits_at = Some(exits_at);
         }
@@ -173,11 +173,11 @@ impl ActivityTable {
                 site.workers = site.workers.saturating_add(1);
                 site.cores_milli = site
                     .cores_milli
-                    .saturating_add(child.shape.cores_milli.into());
-                if child.shape.gpus > 0 {
+                    .saturating_add(child.resources.cores_milli.into());
+                if child.resources.gpus > 0 {
                     site.gpus_milli = site
                         .gpus_milli
-                        .saturating_add(u64::from(child.shape.gpus) * 1_000);
+                        .saturating_add(u64::from(child.resources.gpus) * 1_000);
                     let used = sched
                         .running_at(child.child)
                         .into_iter()
@@ -322,7 +322,7 @@ impl ChildActivity {
             key: WorkerKey::default(),
             host: self.host.clone(),
             batch_job: worker.batch_job.clone(),
-            shape: self.shape,
+            shape: self.resources,
             used: worker.used,
             time_left: self.exits_at.map(|ends| ends.since(now)),
             tasks: tasks.collect(),

@@ -41,11 +41,11 @@ impl<K: Copy + Ord> Admission<K> {
         self.bytes_max = needed_bytes;
     }
 
-    /// Raises the limit after a file of size `bytes` was stored. `needed_bytes` is the total that
+    /// Raises the limit after a file of size `file_bytes` was stored. `needed_bytes` is the total that
     /// admitted tasks currently need.
-    pub fn raise_limit(&mut self, needed_bytes: u64, bytes: u64) {
+    pub fn raise_limit(&mut self, needed_bytes: u64, file_bytes: u64) {
         if self.is_limited() {
-            self.bytes_max = self.bytes_max.max(needed_bytes).saturating_add(bytes);
+            self.bytes_max = self.bytes_max.max(needed_bytes).saturating_add(file_bytes);
         }
     }
 

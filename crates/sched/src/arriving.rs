@@ -45,7 +45,7 @@ pub struct ResultFetches<K> {
     deferred: VecDeque<K>,
     /// The group of results that was last allowed to continue. The next group of deferred results
     /// resumes when this group has fetched its files.
-    admitted: BTreeSet<K>,
+    active_group: BTreeSet<K>,
     /// The fetches that found the disk full on their last attempt. Kept as a separate set because
     /// every event loop iteration queries it.
     out_of_space: BTreeSet<(LinkId, Digest)>,
@@ -61,7 +61,7 @@ struct ResultFetch<K> {
     disk_full_count: u8,
     /// Whether `start` was called without a result, so that the file is wanted even if `waiting` is
     /// empty.
-    is_requested: bool,
+    is_wanted_without_result: bool,
     /// The results that wait for the file.
     waiting: BTreeSet<K>,
 }
@@ -84,7 +84,7 @@ impl<K> Default for ResultFetches<K> {
         Self {
             fetches: BTreeMap::new(),
             deferred: VecDeque::new(),
-            admitted: BTreeSet::new(),
+            active_group: BTreeSet::new(),
             out_of_space: BTreeSet::new(),
         }
     }
@@ -114,11 +114,11 @@ impl<K: Ord + Copy> ResultFetches<K> {
                 urgency,
                 failures: 0,
                 disk_full_count: 0,
-                is_requested: false,
+                is_wanted_without_result: false,
                 waiting: BTreeSet::new(),
             }
         });
-        fetch.is_requested |= result_key.is_none();
+        fetch.is_wanted_without_result |= result_key.is_none();
         fetch.waiting.extend(result_key);
     }
 
@@ -141,7 +141,9 @@ impl<K: Ord + Copy> ResultFetches<K> {
                 return ResultFetchEnd::Stored(FileRef { digest, bytes }, fetch.waiting);
             }
             FetchResult::Failed if fetch.failures + 1 < FETCH_ATTEMPTS_MAX => fetch.failures += 1,
-            FetchResult::DiskFull if fetch.waiting.is_empty() && !fetch.is_requested => {
+            FetchResult::DiskFull
+                if fetch.waiting.is_empty() && !fetch.is_wanted_without_result =>
+            {
                 return ResultFetchEnd::Ignored;
             }
             FetchResult::DiskFull => {
@@ -213,7 +215,7 @@ impl<K: Ord + Copy> ResultFetches<K> {
             .filter(|key| Some(*key) != continuing)
             .collect();
         self.deferred.extend(&newly_deferred);
-        self.admitted = continuing.into_iter().collect();
+        self.active_group = continuing.into_iter().collect();
         newly_deferred
     }
 
@@ -224,13 +226,13 @@ impl<K: Ord + Copy> ResultFetches<K> {
             || self
                 .fetches
                 .values()
-                .any(|fetch| !fetch.waiting.is_disjoint(&self.admitted))
+                .any(|fetch| !fetch.waiting.is_disjoint(&self.active_group))
         {
             return Vec::new();
         }
-        let count = (2 * self.admitted.len()).clamp(1, self.deferred.len());
-        self.admitted = self.deferred.drain(..count).collect();
-        self.admitted.iter().copied().collect()
+        let count = (2 * self.active_group.len()).clamp(1, self.deferred.len());
+        self.active_group = self.deferred.drain(..count).collect();
+        self.active_group.iter().copied().collect()
     }
 
     /// Whether a file or a deferred result waits for space.

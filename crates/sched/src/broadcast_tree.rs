@@ -106,8 +106,8 @@ impl Tree {
         let next_number = self.workers.len();
         let ancestors = std::iter::successors(parent_of(next_number), |number| parent_of(*number));
         // Replace the departed ancestor that is closest to the source, or else append the worker.
-        let is_free = |number: &usize| !is_connected(&self.workers[*number]);
-        let number = ancestors.filter(is_free).last().unwrap_or(next_number);
+        let has_departed = |number: &usize| !is_connected(&self.workers[*number]);
+        let number = ancestors.filter(has_departed).last().unwrap_or(next_number);
         let name = name.to_owned();
         self.numbers.insert(name.clone(), number);
         let worker = SitePeer { name, address };
@@ -157,7 +157,7 @@ mod tests {
     }
 
     fn names(peers: &[SitePeer]) -> Vec<&str> {
-        peers.iter().map(|sibling| &*sibling.name).collect()
+        peers.iter().map(|peer| &*peer.name).collect()
     }
 
     #[test]

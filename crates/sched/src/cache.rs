@@ -62,10 +62,10 @@ pub struct Cache {
     retentions: BTreeMap<Digest, (u32, u64)>,
     retained_bytes: u64,
     /// Files that tasks have requested, and that have not arrived.
-    awaited: BTreeSet<Digest>,
+    missing_inputs: BTreeSet<Digest>,
     stored: StoredSize,
     /// The total size of the pinned files, whether or not they are stored yet.
-    bytes_needed: u64,
+    pinned_bytes: u64,
     limit: limit::CacheLimit,
     /// A logical clock that provides the `last_used` values.
     clock: u64,
@@ -197,9 +197,9 @@ impl Cache {
             idle: BTreeSet::new(),
             retentions: BTreeMap::new(),
             retained_bytes: 0,
-            awaited: BTreeSet::new(),
+            missing_inputs: BTreeSet::new(),
             stored: StoredSize::default(),
-            bytes_needed: 0,
+            pinned_bytes: 0,
             limit: limit::CacheLimit::new(bytes_max),
             clock: 0,
             counts: CacheStatus::default(),
@@ -220,14 +220,14 @@ impl Cache {
         });
         let is_first_pin = entry.pins == 0;
         if is_first_pin {
-            self.bytes_needed += entry.bytes;
+            self.pinned_bytes += entry.bytes;
         }
         entry.pins += 1;
         entry.request_count += 1;
         entry.is_obsolete = false;
         self.counts.wanted += 1;
         if matches!(entry.state, FileState::Fetching(_)) {
-            self.awaited.insert(file.digest);
+            self.missing_inputs.insert(file.digest);
         }
         match &mut entry.state {
             FileState::Stored => {
@@ -267,7 +267,7 @@ impl Cache {
         });
         entry.pins += 1;
         if entry.pins == 1 {
-            self.bytes_needed += entry.bytes;
+            self.pinned_bytes += entry.bytes;
             self.idle.remove(&(entry.last_used, file.digest));
         }
         let FileState::Fetching(PendingFetch {
@@ -356,7 +356,7 @@ impl Cache {
                 entry.state = FileState::Stored;
                 self.stored.add(entry.bytes);
                 self.counts.fetched_bytes += entry.bytes;
-                self.awaited.remove(&digest);
+                self.missing_inputs.remove(&digest);
                 if entry.pins == 0 {
                     self.mark_idle(digest);
                 }
@@ -450,7 +450,7 @@ impl Cache {
         entry.pins += 1;
         if entry.pins == 1 {
             let (bytes, last_used) = (entry.bytes, entry.last_used);
-            self.bytes_needed += bytes;
+            self.pinned_bytes += bytes;
             self.idle.remove(&(last_used, file.digest));
         }
     }
@@ -524,14 +524,14 @@ impl Cache {
             return;
         };
         if entry.pins == 1 {
-            self.bytes_needed -= entry.bytes;
+            self.pinned_bytes -= entry.bytes;
         }
         entry.pins = entry.pins.saturating_sub(1);
         if entry.pins > 0 {
             return;
         }
         entry.urgency = None;
-        self.awaited.remove(&digest);
+        self.missing_inputs.remove(&digest);
         match &entry.state {
             FileState::Stored => self.mark_idle(digest),
             FileState::Fetching(PendingFetch { link: None, .. }) => self.abandon_fetch(digest),
@@ -622,7 +622,7 @@ impl Cache {
 
     /// Returns the total size of the pinned files, whether or not they are stored yet.
     pub fn bytes_needed(&self) -> u64 {
-        self.bytes_needed
+        self.pinned_bytes
     }
 
     pub fn is_pinned(&self, digest: Digest) -> bool {
@@ -718,10 +718,10 @@ impl Cache {
             self.stored.bytes,
             "`stored.bytes` is the total size of the stored files"
         );
-        let needed = self.files.values().filter(|entry| entry.pins > 0);
+        let pinned = self.files.values().filter(|entry| entry.pins > 0);
         assert_eq!(
-            needed.map(|entry| entry.bytes).sum::<u64>(),
-            self.bytes_needed,
+            pinned.map(|entry| entry.bytes).sum::<u64>(),
+            self.pinned_bytes,
             "`bytes_needed` is the total size of the pinned files"
         );
         for (digest, entry) in &self.files {

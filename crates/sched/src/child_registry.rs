@@ -72,7 +72,7 @@ enum LinkState {
         until: Time,
         /// The running tasks that get more than the minimum grace period, and when each task's
         /// period ends.
-        extended_graces: BTreeMap<TaskKey, Time>,
+        extended_ends: BTreeMap<TaskKey, Time>,
     },
     Connected {
         link: LinkId,
@@ -168,13 +168,13 @@ impl ChildRegistry {
     }
 
     /// Removes a lost link. If the link led to a child, starts the child's grace period and returns
-    /// the child. `at_stake` returns how much run time is wasted if a given task has to start over.
+    /// the child. `wasted_time` returns how much run time is wasted if a given task has to start over.
     pub fn disconnect(
         &mut self,
         now: Time,
         link: LinkId,
         sched: &mut Scheduler,
-        at_stake: impl Fn(TaskKey) -> Span,
+        wasted_time: impl Fn(TaskKey) -> Span,
     ) -> Option<ChildId> {
         let child = self.by_link.remove(&link)?;
         self.inventories.remove(&child);
@@ -183,12 +183,12 @@ impl ChildRegistry {
         // A site keeps working without its link, and giving up a task wastes the time that it has
         // run. So a task that has run for longer gets a longer grace period. See `SiteGrace`.
         if entry.peer.role == Role::Foreman {
-            let end = |at_stake| now + self.site_grace.of(&entry.peer.site, at_stake);
+            let end = |wasted_time| now + self.site_grace.of(&entry.peer.site, wasted_time);
             until = end(Span::ZERO);
             let running = sched.running_at(child).into_iter();
             extended_ends.extend(
                 running
-                    .map(|key| (key, end(at_stake(key))))
+                    .map(|key| (key, end(wasted_time(key))))
                     .filter(|(_, end)| *end > until),
             );
         }
@@ -199,11 +199,11 @@ impl ChildRegistry {
         }
         entry.link = LinkState::Disconnected {
             until,
-            extended_graces: extended_ends,
+            extended_ends,
         };
         self.disconnected.insert((until, child));
         sched.pause(child);
-        sched.end_speculative_runs_at(child);
+        sched.end_speculative_copies_at(child);
         Some(child)
     }
 
@@ -325,12 +325,12 @@ impl ChildRegistry {
 
     /// Records that a child's inventory has arrived, so the child may be given work.
     ///
-    /// If `settled` is set, returns the lost tasks: the tasks that were given to the child but are
+    /// If `is_complete` is set, returns the lost tasks: the tasks that were given to the child but are
     /// missing from its inventory.
     pub fn finish_inventory(
         &mut self,
         child: ChildId,
-        settled: bool,
+        is_complete: bool,
         sched: &mut Scheduler,
     ) -> Vec<TaskKey> {
         let entry = self.children.get_mut(&child);
@@ -343,7 +343,7 @@ impl ChildRegistry {
         }
         // A restarted foreman is still waiting for its own workers, which may hold more tasks. Give
         // it new work, but treat no lease as lost until its inventory is complete.
-        if !settled {
+        if !is_complete {
             if let Some(inventory) = self.inventories.get_mut(&child) {
                 inventory.has_arrived = true;
             }
@@ -422,7 +422,7 @@ impl ChildRegistry {
         let entry = self.children.get_mut(&child)?;
         let LinkState::Disconnected {
             until,
-            extended_graces: extended_ends,
+            extended_ends,
         } = &mut entry.link
         else {
             return None;
@@ -449,7 +449,7 @@ impl ChildRegistry {
         for (_, child) in std::mem::take(&mut self.disconnected) {
             if let Some(LinkState::Disconnected {
                 until,
-                extended_graces: extended_ends,
+                extended_ends,
             }) = self.children.get_mut(&child).map(|entry| &mut entry.link)
             {
                 *until = *until + extension;
@@ -512,9 +512,9 @@ impl ChildRegistry {
         match self.children.get_mut(&child).map(|entry| &mut entry.link) {
             Some(LinkState::Connected {
                 templates,
-                last_template: latest,
+                last_template,
                 ..
-            }) => latest.replace(template) != Some(template) && templates.insert(template),
+            }) => last_template.replace(template) != Some(template) && templates.insert(template),
             Some(LinkState::Disconnected { .. }) | None => false,
         }
     }
@@ -537,9 +537,9 @@ impl ChildRegistry {
                 LinkState::Connected {
                     link,
                     templates,
-                    last_template: latest,
+                    last_template,
                 } => {
-                    latest.take_if(|latest| *latest == template);
+                    last_template.take_if(|last_template| *last_template == template);
                     templates.remove(&template).then_some(*link)
                 }
                 LinkState::Disconnected { .. } => None,

@@ -51,12 +51,12 @@ pub fn send_results<'a, E, C>(
 
 /// Sends the inventory `held` to a parent, split into frames. The last frame is marked as final.
 ///
-/// `settled` is false while the list may be incomplete, because the sender's own children have not
+/// `is_complete` is false while the list may be incomplete, because the sender's own children have not
 /// sent their inventories.
 pub fn send_inventory<E, C>(
     link: LinkId,
     held: impl IntoIterator<Item = HeldAttempt>,
-    settled: bool,
+    is_complete: bool,
     gate: Gate,
     out: &mut Vec<Output<E, C>>,
 ) {
@@ -70,7 +70,7 @@ pub fn send_inventory<E, C>(
         let frame = Frame::from(Inventory {
             held,
             last,
-            settled,
+            settled: is_complete,
             ..Default::default()
         });
         out.push(Output::Send { link, frame, gate });

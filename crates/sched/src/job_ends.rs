@@ -26,7 +26,7 @@ pub struct JobEnds {
     /// Pool workers that have left, and whose pool has not reported the cause yet. Oldest first.
     awaiting_cause: VecDeque<DepartedWorker>,
     /// The pools that may request more time or memory for their jobs.
-    growable: Vec<GrowablePool>,
+    growable_pools: Vec<GrowablePool>,
     /// Reports that are ready to be sent to masters.
     ready_reports: Vec<JobEnded>,
 }
@@ -89,30 +89,31 @@ impl JobEnds {
         let Some((since, memory_bytes)) = self.connected_workers.remove(&child) else {
             return;
         };
-        let is_at_limit = (sched.end_of(child)).is_some_and(|ends| ends <= now + END_SLACK);
+        let is_at_time_limit = (sched.end_of(child)).is_some_and(|ends| ends <= now + END_SLACK);
         // Without a pool, nothing can ask the batch system why the worker left early.
-        if !is_at_limit && pool_of_worker(name).is_none() {
+        if !is_at_time_limit && pool_of_worker(name).is_none() {
             return;
         }
         let running = sched.running_at(child).into_iter();
         let attempts = Vec::from_iter(running.filter_map(|key| Some((key.master, describe(key)?))));
         // The job lasted at least as long as its longest attempt. The time since the worker
         // connected can be shorter, if this master or foreman has restarted meanwhile.
-        let Some(longest) = attempts.iter().map(|(_, attempt)| attempt.run_time).max() else {
+        let Some(longest_run_time) = attempts.iter().map(|(_, attempt)| attempt.run_time).max()
+        else {
             return;
         };
         let departed = DepartedWorker {
             name: name.to_owned(),
             connected_at: since,
             departure,
-            job_duration: now.since(since).max(longest),
+            job_duration: now.since(since).max(longest_run_time),
             memory_bytes,
             attempts,
         };
-        if is_at_limit {
+        if is_at_time_limit {
             return self.queue_reports(&departed, None);
         }
-        if self.awaiting_cause.len() == UNEXPLAINED_MAX {
+        if self.awaiting_cause.len() == AWAITING_CAUSE_MAX {
             self.awaiting_cause.pop_front();
         }
         self.awaiting_cause.push_back(departed);
@@ -120,7 +121,7 @@ impl JobEnds {
 
     /// Matches the ended jobs in a pool's report to departed workers.
     pub fn apply_pool_report(&mut self, frame: &Pools) {
-        self.growable.clone_from(&frame.growable);
+        self.growable_pools.clone_from(&frame.growable);
         if frame.ended.is_empty() {
             return;
         }
@@ -135,17 +136,17 @@ impl JobEnds {
     }
 
     /// Removes and returns the reports that are ready to be sent to masters.
-    pub fn take_explained(&mut self) -> Vec<JobEnded> {
+    pub fn take_ready_reports(&mut self) -> Vec<JobEnded> {
         std::mem::take(&mut self.ready_reports)
     }
 
-    /// Queues a `JobEnded` frame for each master. `reported` is `None` if the worker reached its
+    /// Queues a `JobEnded` frame for each master. `cause_from_pool` is `None` if the worker reached its
     /// announced time limit.
-    fn queue_reports(&mut self, departed: &DepartedWorker, reported: Option<JobEndCause>) {
-        let cause = reported.unwrap_or(JobEndCause::TimeLimit);
+    fn queue_reports(&mut self, departed: &DepartedWorker, cause_from_pool: Option<JobEndCause>) {
+        let cause = cause_from_pool.unwrap_or(JobEndCause::TimeLimit);
         let pool = pool_of_worker(&departed.name);
         let pool = self
-            .growable
+            .growable_pools
             .iter()
             .find(|growable| Some(&*growable.name) == pool);
         // Whether the pool's next job may request more of the resource that ran out.
@@ -169,7 +170,7 @@ impl JobEnds {
                         memory_bytes: departed.memory_bytes,
                     },
                     was_announced: departed.departure == Departure::Announced,
-                    was_foreseen: reported.is_none(),
+                    was_foreseen: cause_from_pool.is_none(),
                     may_grow,
                     running: u32::try_from(departed.attempts.len()).unwrap_or(u32::MAX),
                     attempts,
@@ -188,4 +189,4 @@ fn worker_at(link: LinkId, children: &ChildRegistry) -> Option<(ChildId, &str)> 
 /// The slack allows for clock drift.
 const END_SLACK: Span = Span::secs(2);
 /// The maximum length of `awaiting_cause`. Enough for all workers of a large job.
-const UNEXPLAINED_MAX: usize = 1_024;
+const AWAITING_CAUSE_MAX: usize = 1_024;

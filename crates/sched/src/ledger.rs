@@ -37,26 +37,26 @@ impl Ledger {
 
     /// Returns the account to which an attempt is charged. An account is the key under which usage
     /// is summed.
-    pub fn account_of(&self, entry: &SiteTask) -> UsageAccount {
+    pub fn account_of(&self, attempt: &SiteTask) -> UsageAccount {
         UsageAccount {
-            site: entry.site.clone(),
+            site: attempt.site.clone(),
             foreman: self.foreman.clone(),
-            master: entry.master,
-            project: entry.project.clone(),
-            person: entry.person.clone(),
+            master: attempt.master,
+            project: attempt.project.clone(),
+            person: attempt.person.clone(),
             pool: None,
         }
     }
 
     /// Charges an attempt. Short attempts are batched, but a long attempt is journaled immediately,
     /// so that a crash loses little usage.
-    pub fn add_attempt(&mut self, now: Time, entry: &SiteTask) {
-        let due = if entry.wall >= BATCH_DELAY {
+    pub fn add_attempt(&mut self, now: Time, attempt: &SiteTask) {
+        let due = if attempt.wall >= BATCH_DELAY {
             now
         } else {
             now + BATCH_DELAY
         };
-        self.add(due, self.account_of(entry), entry.usage());
+        self.add(due, self.account_of(attempt), attempt.usage());
     }
 
     /// Charges a pool for its batch jobs. `total` is cumulative: if it is 10 core hours and 8 are
@@ -81,12 +81,12 @@ impl Ledger {
         let increase = total
             .minus(table.total(&account))
             .minus(self.pending.get(&account).copied().unwrap_or_default());
-        let (previous_total, due) = self.pools.entry(pool.to_owned()).or_default();
+        let (previous_total, next_charge_at) = self.pools.entry(pool.to_owned()).or_default();
         let is_growing = std::mem::replace(previous_total, total) != total;
-        if increase == Usage::default() || is_growing && now < *due {
+        if increase == Usage::default() || is_growing && now < *next_charge_at {
             return None;
         }
-        *due = now + JOB_CHARGE_INTERVAL;
+        *next_charge_at = now + JOB_CHARGE_INTERVAL;
         self.add(now, account, increase);
         Some(increase)
     }
@@ -98,10 +98,10 @@ impl Ledger {
             .map(|(account, usage)| (account, *usage))
     }
 
-    /// Removes the pending charges if they are due by `time`, and returns the rows to journal. Each
+    /// Removes the pending charges if they are due by `due_by`, and returns the rows to journal. Each
     /// row is an account's new total for the hour that contains the wall-clock time `now_ms`.
-    pub fn take_rows(&mut self, time: Time, now_ms: u64, table: &UsageTable) -> Vec<UsageRow> {
-        if self.due.take_if(|due| *due <= time).is_none() {
+    pub fn take_rows(&mut self, due_by: Time, now_ms: u64, table: &UsageTable) -> Vec<UsageRow> {
+        if self.due.take_if(|due| *due <= due_by).is_none() {
             return Vec::new();
         }
         let hour = hour_of(now_ms);

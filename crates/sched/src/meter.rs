@@ -70,8 +70,8 @@ impl Meter {
         cost_of: impl Fn(TaskKey) -> Option<RunCost>,
     ) -> Vec<SiteTask> {
         let mut costs = BTreeMap::from_iter(activity.costs.iter().cloned());
-        let runs = self.workers.entry(worker.clone()).or_default();
-        let mut previous_runs = std::mem::take(runs);
+        let attempts = self.workers.entry(worker.clone()).or_default();
+        let mut previous_attempts = std::mem::take(attempts);
         for task in &activity.tasks {
             let Some(run_time) = task.run_time else {
                 continue;
@@ -79,7 +79,7 @@ impl Meter {
             let Some(cost) = costs.remove(&task.key).or_else(|| cost_of(task.key)) else {
                 continue;
             };
-            let mut run = MeteredAttempt {
+            let mut metered = MeteredAttempt {
                 state: RunState::Running,
                 run_time,
                 ..MeteredAttempt::ended(
@@ -92,32 +92,33 @@ impl Meter {
             };
             // If the task was running before and its run time has not gone backwards, this is still
             // the same attempt. Carry over the time that is already charged.
-            if let Some(previous) = previous_runs.get(&task.key)
+            if let Some(previous) = previous_attempts.get(&task.key)
                 && previous.state != RunState::Ended
                 && previous.run_time <= run_time
             {
-                run.charged_time = previous.charged_time;
-                previous_runs.remove(&task.key);
+                metered.charged_time = previous.charged_time;
+                previous_attempts.remove(&task.key);
             }
-            runs.insert(task.key, run);
+            attempts.insert(task.key, metered);
         }
-        let mut entries = Vec::new();
-        for (key, mut run) in previous_runs {
-            entries.extend(run.interrupt(now, ACTIVITY_DELAY, key, worker));
+        let mut charges = Vec::new();
+        for (key, mut metered) in previous_attempts {
+            charges.extend(metered.charge_interrupted(now, ACTIVITY_DELAY, key, worker));
             // The attempt has ended, but its result may still arrive and must not be charged in
             // full again. So keep the attempt until the next report, and for as long as it is in
             // `activity.costs`.
-            if std::mem::replace(&mut run.state, RunState::Ended) != RunState::Ended
+            if std::mem::replace(&mut metered.state, RunState::Ended) != RunState::Ended
                 || costs.contains_key(&key)
             {
-                runs.entry(key).or_insert(run);
+                attempts.entry(key).or_insert(metered);
             }
         }
         for (key, cost) in costs {
-            runs.entry(key)
+            attempts
+                .entry(key)
                 .or_insert_with(|| MeteredAttempt::ended(now, cost));
         }
-        entries
+        charges
     }
 
     /// Charges an attempt that has ended. `lease_cost` is the cost to use if no activity report has
@@ -137,13 +138,13 @@ impl Meter {
         {
             return None;
         }
-        let run = self
+        let metered = self
             .workers
             .get_mut(worker)
-            .and_then(|runs| runs.remove(&attempt.key));
-        let mut run = run.or_else(|| Some(MeteredAttempt::ended(now, lease_cost?)))?;
+            .and_then(|attempts| attempts.remove(&attempt.key));
+        let mut metered = metered.or_else(|| Some(MeteredAttempt::ended(now, lease_cost?)))?;
         let AttemptEnd::Ran(ran) = end else {
-            return run.interrupt(now, Span::ZERO, attempt.key, worker);
+            return metered.charge_interrupted(now, Span::ZERO, attempt.key, worker);
         };
         Some(SiteTask {
             is_done: ran.result.is_ok(),
@@ -151,29 +152,30 @@ impl Meter {
             is_cancelled: ran.result == Err(Failure::Cancelled),
             cpu: ran.measured.cpu,
             memory_bytes: ran.measured.rss_bytes_max,
-            ..run.charge(ran.measured.wall, attempt.key, worker)
+            ..metered.charge(ran.measured.wall, attempt.key, worker)
         })
     }
 
     /// Charges the attempts of a worker whose link is lost.
     pub fn disconnect(&mut self, now: Time, worker: &Peer) -> Vec<SiteTask> {
-        let mut entries = Vec::new();
-        for (key, run) in self
+        let mut charges = Vec::new();
+        for (key, metered) in self
             .workers
             .get_mut(worker)
             .into_iter()
             .flatten()
-            .filter(|(_, run)| run.state == RunState::Running)
+            .filter(|(_, metered)| metered.state == RunState::Running)
         {
-            entries.extend(run.interrupt(now, self.link_timeout, *key, worker));
-            (run.state, run.reported_at) = (RunState::Disconnected, now);
+            charges.extend(metered.charge_interrupted(now, self.link_timeout, *key, worker));
+            (metered.state, metered.reported_at) = (RunState::Disconnected, now);
         }
         // Forget a worker once none of its attempts has run for a long time (`RESERVE_LIFETIME`).
-        let may_report = |run: &MeteredAttempt| {
-            run.state == RunState::Running || now.since(run.reported_at) < RESERVE_LIFETIME
+        let may_report = |metered: &MeteredAttempt| {
+            metered.state == RunState::Running || now.since(metered.reported_at) < RESERVE_LIFETIME
         };
-        self.workers.retain(|_, runs| runs.values().any(may_report));
-        entries
+        self.workers
+            .retain(|_, attempts| attempts.values().any(may_report));
+        charges
     }
 
     /// Returns the running attempts, each with its cost and its uncharged run time.
@@ -182,12 +184,12 @@ impl Meter {
             .workers
             .values()
             .flatten()
-            .filter(|(_, run)| run.state == RunState::Running);
-        running.map(move |(key, run)| {
+            .filter(|(_, metered)| metered.state == RunState::Running);
+        running.map(move |(key, metered)| {
             (
                 *key,
-                &run.cost,
-                run.run_time + now.since(run.reported_at) - run.charged_time,
+                &metered.cost,
+                metered.run_time + now.since(metered.reported_at) - metered.charged_time,
             )
         })
     }
@@ -224,7 +226,7 @@ impl MeteredAttempt {
 
     /// Charges an attempt that stopped without a result `delay` ago. Returns `None` if the attempt
     /// was not running.
-    fn interrupt(
+    fn charge_interrupted(
         &mut self,
         now: Time,
         delay: Span,

@@ -47,7 +47,7 @@ pub struct Outbox {
     /// limit.
     revised: BTreeMap<(LinkId, MasterId), BTreeMap<Option<Span>, RevisedAttempts>>,
     speculated: BTreeMap<(LinkId, MasterId), Vec<(TaskId, AttemptNo)>>,
-    retired: BTreeMap<(LinkId, MasterId), Vec<TemplateId>>,
+    retired_templates: BTreeMap<(LinkId, MasterId), Vec<TemplateId>>,
     retentions: BTreeMap<(LinkId, MasterId), Vec<(Digest, Retention)>>,
 }
 
@@ -131,7 +131,7 @@ impl Outbox {
     /// Tells a child that it can forget a template (settings shared by many tasks), because no task
     /// refers to it any more.
     pub fn retire_template(&mut self, link: LinkId, master: MasterId, template: TemplateId) {
-        self.retired
+        self.retired_templates
             .entry((link, master))
             .or_default()
             .push(template);
@@ -160,7 +160,7 @@ impl Outbox {
         self.vacated.retain(|(to, _), _| *to != link);
         self.revised.retain(|(to, _), _| *to != link);
         self.speculated.retain(|(to, _), _| *to != link);
-        self.retired.retain(|(to, _), _| *to != link);
+        self.retired_templates.retain(|(to, _), _| *to != link);
         self.retentions.retain(|(to, _), _| *to != link);
     }
 
@@ -177,7 +177,7 @@ impl Outbox {
             && self.stops.is_empty()
             && self.vacated.is_empty()
             && self.speculated.is_empty()
-            && self.retired.is_empty()
+            && self.retired_templates.is_empty()
             && self.retentions.is_empty()
             && self.revised.is_empty()
     }
@@ -258,7 +258,7 @@ impl Outbox {
                 }
             }
         }
-        for ((link, master), templates) in std::mem::take(&mut self.retired) {
+        for ((link, master), templates) in std::mem::take(&mut self.retired_templates) {
             for templates in cut(templates, |_| 0) {
                 let frame = Frame::from(RetireTemplates { master, templates });
                 send(link, frame, assigned);

@@ -26,7 +26,7 @@ pub struct PoolTracker {
     /// The resources that recently started workers offer, to be passed on to their pools.
     samples: WorkerSamples,
     /// The size that the pools behind each link may reach.
-    limits: BTreeMap<LinkId, Vec<PoolLimit>>,
+    size_limits: BTreeMap<LinkId, Vec<PoolLimit>>,
     /// The links to this process's own pools, which act for the site's operator. Only these pools
     /// may retire workers.
     operator_links: BTreeSet<LinkId>,
@@ -106,11 +106,11 @@ impl PoolTracker {
         let mut drained = sched.drained_names();
         // Pools start no jobs on drained hosts (hosts taken out of service). A host on which none
         // of the waiting tasks may run is just as useless, so list it as drained too.
-        let excluded = tasks.first().into_iter().flat_map(|first| &first.excluded);
-        let excluded_by_all =
-            excluded.filter(|name| tasks.iter().all(|entry| entry.excluded.contains(name)));
-        let remaining = DRAINS_MAX.saturating_sub(drained.len());
-        drained.extend(excluded_by_all.take(remaining).cloned());
+        let excluded_by_first = tasks.first().into_iter().flat_map(|first| &first.excluded);
+        let excluded_by_all = excluded_by_first
+            .filter(|name| tasks.iter().all(|entry| entry.excluded.contains(name)));
+        let free_entries = DRAINS_MAX.saturating_sub(drained.len());
+        drained.extend(excluded_by_all.take(free_entries).cloned());
         Demand {
             tasks,
             drained,
@@ -170,8 +170,8 @@ impl PoolTracker {
         }
         self.capacities
             .set_notes(link, std::mem::take(&mut frame.notes));
-        let before = self.limits.insert(link, frame.limits.clone());
-        self.has_changed |= before.unwrap_or_default() != frame.limits;
+        let old_limits = self.size_limits.insert(link, frame.limits.clone());
+        self.has_changed |= old_limits.unwrap_or_default() != frame.limits;
         self.update_notes();
         if let Some(table) = &mut self.table {
             table.set_reported(link, frame, children);
@@ -184,7 +184,7 @@ impl PoolTracker {
         self.operator_links.remove(&link);
         self.pending_jobs.remove(&link);
         self.has_changed |= self
-            .limits
+            .size_limits
             .remove(&link)
             .is_some_and(|limits| !limits.is_empty());
         if let Some(table) = &mut self.table {
@@ -199,7 +199,7 @@ impl PoolTracker {
 
     /// Returns the size that each running pool may reach.
     pub fn limits(&self) -> Vec<PoolLimit> {
-        self.limits
+        self.size_limits
             .values()
             .flatten()
             .copied()

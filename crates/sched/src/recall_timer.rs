@@ -69,7 +69,8 @@ impl RecallTimer {
     }
 
     fn search(&mut self, now: Time, sched: &mut Scheduler) -> Vec<Placement> {
-        let min_interval = Span(WAIT_MIN.0 * (1 + sched.open_child_count() / CHILDREN_PER_WAIT));
+        let min_interval =
+            Span(INTERVAL_MIN.0 * (1 + sched.open_child_count() / CHILDREN_PER_STEP));
         self.next_search = now + min_interval;
         let to_recall = sched.find_recall_candidates(RECALLED_MAX);
         let is_repeat = to_recall
@@ -81,7 +82,7 @@ impl RecallTimer {
         }
         // Keep repeating the recall with back-off, because a child may only be able to return a
         // task later, once its inputs arrive or a worker gives it back.
-        let doubled = (self.backoff + self.backoff).min(WAIT_MAX);
+        let doubled = (self.backoff + self.backoff).min(INTERVAL_MAX);
         self.backoff = if is_repeat {
             doubled.max(min_interval)
         } else {
@@ -125,8 +126,8 @@ impl RecallTimer {
 
 /// The initial interval between recalls, which is long enough for a child to start the tasks that
 /// it can.
-const WAIT_MIN: Span = Span::millis(250);
-/// The initial interval grows by `WAIT_MIN` for each multiple of this number of children.
-const CHILDREN_PER_WAIT: u64 = 200;
+const INTERVAL_MIN: Span = Span::millis(250);
+/// The initial interval grows by `INTERVAL_MIN` for each multiple of this number of children.
+const CHILDREN_PER_STEP: u64 = 200;
 /// The maximum back-off between recalls of the same tasks.
-const WAIT_MAX: Span = Span::secs(8);
+const INTERVAL_MAX: Span = Span::secs(8);

@@ -161,7 +161,7 @@ pub struct Scheduler {
     /// The children whose disks were too small for each task.
     too_small_disks: BTreeMap<TaskKey, Vec<ChildId>>,
     limits: Limits,
-    project: ProjectResources,
+    project_resources: ProjectResources,
     /// The tasks with a speculative run: a second copy that races a slow attempt.
     speculated_tasks: BTreeSet<TaskKey>,
     /// Classes with running attempts that may become stragglers.
@@ -171,13 +171,13 @@ pub struct Scheduler {
     /// The quarantined children, as `(end of the quarantine, child index)`.
     quarantined: BTreeSet<(Time, u32)>,
     /// The total resources of all children.
-    total: ResourceSum,
+    total_resources: ResourceSum,
     /// The number of leases that wait for a slot at their child.
-    prefetched: u64,
+    prefetched_count: u64,
     /// The foremen that report waiting tasks, or have not sent a report yet.
     backlogged_foremen: BTreeSet<ChildId>,
     /// The number of children that are foremen.
-    foremen: u32,
+    foreman_count: u32,
     rng: Rng,
     custom_policy: Option<std::sync::Arc<dyn PlacementPolicy>>,
     /// A scratch buffer for the children that could take the current task, kept to avoid
@@ -222,15 +222,15 @@ impl Scheduler {
             affinities: BTreeMap::new(),
             too_small_disks: BTreeMap::new(),
             limits: Limits::default(),
-            project: ProjectResources::default(),
+            project_resources: ProjectResources::default(),
             speculated_tasks: BTreeSet::new(),
             watched_classes: BTreeSet::new(),
             now: Time(0),
             quarantined: BTreeSet::new(),
-            total: ResourceSum::default(),
-            prefetched: 0,
+            total_resources: ResourceSum::default(),
+            prefetched_count: 0,
             backlogged_foremen: BTreeSet::new(),
-            foremen: 0,
+            foreman_count: 0,
             rng: Rng::new(seed),
             custom_policy: None,
             candidates: Vec::new(),
@@ -284,7 +284,7 @@ impl Scheduler {
         }
         let avoid = avoid
             .and_then(|child| self.children.find(child))
-            .map(|number| self.children.get(number).offering_since);
+            .map(|number| self.children.get(number).offer_period_id);
         let position = default_position(key);
         let task = self
             .tasks
@@ -395,7 +395,7 @@ impl Scheduler {
     }
 
     /// Removes a task that ran for `run_time`, and adds that to the run times of its category.
-    pub fn complete(&mut self, key: TaskKey, wall: Span) {
+    pub fn complete(&mut self, key: TaskKey, run_time: Span) {
         let Some(task) = self.tasks.find(key) else {
             return;
         };
@@ -407,22 +407,22 @@ impl Scheduler {
         // measurement.
         self.classes.get_mut(class_number).was_recalled = false;
         self.classes
-            .change_shares(class_number, |share, _| share.run_times.add(wall));
-        self.categories.get_mut(category).run_times.add(wall);
+            .change_shares(class_number, |share, _| share.run_times.add(run_time));
+        self.categories.get_mut(category).run_times.add(run_time);
         if let Some(child) = self.tasks.get(task).state.child() {
             // Also record the run time for the site and the child. `Algorithm::FastestTime`
             // compares the children's run times.
             let holder = self.children.get_mut(child);
-            if self.estimates.site_count > 1 || self.foremen > 1 {
+            if self.estimates.site_count > 1 || self.foreman_count > 1 {
                 let estimate = &mut self.categories.get_mut(category).estimate;
                 self.estimates
-                    .add_run(self.now, holder.site_number, estimate, wall);
+                    .add_run(self.now, holder.site_number, estimate, run_time);
             }
-            holder.end_probe(class_number, task, self.now, Some(wall));
+            holder.end_probe(class_number, task, self.now, Some(run_time));
             holder
                 .run_times
                 .or_insert_with(category, RunTimes::default)
-                .add(wall);
+                .add(run_time);
         }
         if !self.straggler_aborts.is_empty() {
             self.straggler_aborts.remove(&key);
@@ -459,7 +459,9 @@ impl Scheduler {
     /// Returns `(master, actual share, fair share)` for each master, in percent of the total usage.
     /// Returns nothing if there is only one master.
     pub fn shares(&self) -> Vec<(MasterId, u64, u64)> {
-        self.classes.projects.share_percentages(&self.total)
+        self.classes
+            .projects
+            .share_percentages(&self.total_resources)
     }
 
     /// Returns the numbers of waiting and of leased tasks.
@@ -498,7 +500,7 @@ impl Scheduler {
             .find(child)
             .map(|number| &self.children.get(number).leases);
         let tasks = leases.into_iter().flat_map(|list| self.tasks.iter(list));
-        let originals = tasks.filter(|task| !self.is_speculative_run(*task));
+        let originals = tasks.filter(|task| !self.is_speculative_copy(*task));
         let mut keys: Vec<TaskKey> = originals.map(|task| self.tasks.get(task).key).collect();
         keys.sort_unstable();
         keys.into_iter()
@@ -519,7 +521,7 @@ impl Scheduler {
         self.touch_work(class_number, child).leased += 1;
         let class = self.classes.get_mut(class_number);
         class.leased += 1;
-        self.project.occupy(&class.spec.project_resources);
+        self.project_resources.occupy(&class.spec.project_resources);
         self.counts.leased += 1;
         let mean = self.categories.get(class.category).run_times.recent();
         let holder = self.children.get_mut(child);
@@ -533,8 +535,8 @@ impl Scheduler {
         if holder.add_lease(class_number, &class.spec.request, mean) {
             self.classes.change_running(class_number, 1, 0);
         } else {
-            self.classes.change_waiting(class_number, 1, 0);
-            self.prefetched += 1;
+            self.classes.change_prefetched(class_number, 1, 0);
+            self.prefetched_count += 1;
         }
     }
 
@@ -549,7 +551,7 @@ impl Scheduler {
         self.estimates.abandon_fetch(self.now, task);
         self.touch_work(class_number, child).leased -= 1;
         // Record when the lease ended, because the task's master may send a new task as soon as it
-        // gets the result. See `replying_master`.
+        // gets the result. See `awaited_master`.
         self.classes
             .change_shares(class_number, |share, _| share.last_task_ended_at = self.now);
         self.classes.get_mut(class_number).leased -= 1;
@@ -558,18 +560,18 @@ impl Scheduler {
         self.tasks.unlink(&mut holder.leases, task);
         holder.end_probe(class_number, task, self.now, None);
         if let Some(group) = self.file_groups.end_lease(task) {
-            holder.note_ended_file(group.file);
+            holder.note_ended_task_input(group.file);
         }
         let request = self.classes.get(class_number).spec.request.clone();
-        self.project
+        self.project_resources
             .release(&self.classes.get(class_number).spec.project_resources);
         if let Some(site) = &mut holder.report {
             site.end_lease(class_number, &request);
         }
         // The freed slot may let a prefetched lease run, so recount the child's prefetched leases.
-        self.prefetched -= holder.prefetched_leases();
+        self.prefetched_count -= holder.prefetched_leases();
         holder.remove_lease(class_number, &request, &mut self.classes);
-        self.prefetched += holder.prefetched_leases();
+        self.prefetched_count += holder.prefetched_leases();
         self.children.mark_changed(child);
     }
 
@@ -597,7 +599,7 @@ impl Scheduler {
         let class = self.classes.get_mut(number);
         class.queue.insert(&mut self.tasks, task);
         if class.spec.policy.algorithm == Algorithm::CachedFiles {
-            self.file_groups.note_new(task);
+            self.file_groups.note_uninspected(task);
         }
         self.counts.ready += 1;
         self.categories.get_mut(class.category).estimate.queued += 1;
@@ -663,9 +665,9 @@ impl Scheduler {
         }
         Some(Rank {
             supply: class.supply,
-            master: class.master,
+            master: class.project_share,
             priority: Reverse(class.spec.policy.priority),
-            person: class.person,
+            person: class.submitter_share,
             position: self.tasks.position(first),
             class: number,
             step: class.step,

@@ -66,12 +66,12 @@ impl Cache {
     /// Lets the cache evict the checkpoint from which an attempt resumed. That checkpoint is
     /// obsolete once the attempt has succeeded or saved a newer checkpoint. Files that are also
     /// part of the attempt's result are kept.
-    pub fn drop_superseded(&mut self, body: &TaskBody, ran: &RunResult) {
+    pub fn mark_old_checkpoint_obsolete(&mut self, body: &TaskBody, run: &RunResult) {
         if let Some(previous) = body.checkpoint()
-            && (ran.result.is_ok() || ran.checkpoint().is_some())
+            && (run.result.is_ok() || run.checkpoint().is_some())
         {
             let result_files: std::collections::BTreeSet<Digest> =
-                ran.files().map(|file| file.digest).collect();
+                run.files().map(|file| file.digest).collect();
             let files = previous.all_files().map(|input| input.file.digest);
             files
                 .filter(|digest| !result_files.contains(digest))
@@ -124,11 +124,15 @@ impl Cache {
 }
 
 impl<K: Copy + Ord> Admission<K> {
-    /// Admits the next task that is waiting for disk space, if its inputs fit. `needed_bytes` is the
-    /// space that admitted tasks use, and `missing_of` returns the bytes that a task would add.
-    pub fn admit_next(&mut self, needed_bytes: u64, missing_of: impl Fn(K) -> u64) -> Option<K> {
+    /// Admits the next task that is waiting for disk space, if its inputs fit. `admitted_bytes` is the
+    /// space that admitted tasks use, and `added_bytes_of` returns the bytes that a task would add.
+    pub fn admit_next(
+        &mut self,
+        admitted_bytes: u64,
+        added_bytes_of: impl Fn(K) -> u64,
+    ) -> Option<K> {
         let task = self.first()?;
-        if !self.has_space(needed_bytes, missing_of(task)) {
+        if !self.has_space(admitted_bytes, added_bytes_of(task)) {
             return None;
         }
         self.unpark(task);

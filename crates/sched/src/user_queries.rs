@@ -252,11 +252,11 @@ impl UserQueries {
             answers.push((replies.requester, UserAnswer::Complete(reply.into())));
         }
         for replies in self.workers.take_finished(now) {
-            let leases = replies
+            let tasks_by_foreman = replies
                 .rows
                 .iter()
                 .flat_map(|(_, workers)| &workers.foremen);
-            let unreachable = leases.filter(|(link, _)| replies.missing.contains(link));
+            let unreachable = tasks_by_foreman.filter(|(link, _)| replies.missing.contains(link));
             let unreachable = unreachable.flat_map(|(_, tasks)| tasks);
             let missing = WorkerPage {
                 notes: missing_reply_notes(&replies, children)

@@ -58,7 +58,7 @@ impl RunStatistics {
     /// Computes the statistics of a run.
     pub fn of(run: &JournaledRun) -> RunStatistics {
         let mut statistics = RunStatistics {
-            starts: run.starts,
+            starts: run.start_count,
             ..RunStatistics::default()
         };
         // For each category, the sum of the run times and the sum of their squares.
@@ -202,7 +202,7 @@ pub fn policy_table(reports: &[RunReport]) -> Table {
         "policy", "makespan", "ratio", "attempts", "results", "failed", "lost", "goodput",
     ];
     let mut table = Table::new("The same tasks, simulated", columns);
-    let first_s = reports.first().map_or(0.0, |report| report.makespan_s);
+    let baseline_s = reports.first().map_or(0.0, |report| report.makespan_s);
     for report in reports {
         // `set` lists the settings that were overridden for this simulation.
         let policy = match report.set.as_slice() {
@@ -218,7 +218,7 @@ pub fn policy_table(reports: &[RunReport]) -> Table {
             } else {
                 format!("{} open", amounts::count(report.submitted - ended))
             },
-            amounts::ratio(report.makespan_s, first_s),
+            amounts::ratio(report.makespan_s, baseline_s),
             amounts::count(report.assigned),
             amounts::count(report.received),
             amounts::count(report.failed),

@@ -149,7 +149,7 @@ impl SimulatedRun {
             .made_inputs
             .iter()
             .filter_map(|input| input.pack.as_ref());
-        let saved = self
+        let checkpoint_files = self
             .checkpoint
             .iter()
             .flat_map(|checkpoint| checkpoint.all_files());
@@ -157,7 +157,7 @@ impl SimulatedRun {
             .iter()
             .chain(&self.software)
             .chain(packs)
-            .chain(saved)
+            .chain(checkpoint_files)
     }
 
     /// Returns the run time saved in the attempt's checkpoint.

@@ -80,7 +80,7 @@ fn run_and_explain(seed: u64, profile: &Profile) -> ChaosReport {
     ChaosReport {
         seeds: 1,
         failures: failure.into_iter().collect(),
-        share: outcome.share,
+        share: outcome.smallest_share,
         events: outcome.event_hash.event_count(),
         tasks: outcome.tasks,
         runs: outcome.runs,
@@ -110,7 +110,7 @@ struct ChaosOutcome {
     recomputed: u64,
     coverage: Coverage,
     /// The worst fairness measured while several masters competed for one foreman's workers.
-    share: Option<SmallestShare>,
+    smallest_share: Option<SmallestShare>,
     description: String,
     transcript: Vec<String>,
 }
@@ -178,7 +178,7 @@ fn run_seed(seed: u64, profile: &Profile, transcript: Option<Transcript>) -> Cha
         runs,
         recomputed,
         coverage: checkers.coverage(),
-        share: checkers.fairness.as_ref().and_then(FairnessChecker::share),
+        smallest_share: checkers.fairness.as_ref().and_then(FairnessChecker::share),
         description: generated.to_string(),
         transcript: transcript.map(Transcript::lines).unwrap_or_default(),
     }
@@ -291,12 +291,12 @@ fn check_actors(world: &mut ChaosWorld) {
     for actor in world.actors() {
         check_cache_limit(world, actor);
         let records = world.journal(actor).records();
-        if let Some(fault) = world
+        if let Some(mismatch) = world
             .state_machine(actor)
             .and_then(|state_machine| state_machine.check_journal(records))
         {
             let name = world.identity(actor).to_string();
-            add_violation(world, "journal", format!("{name}: {fault}"), Vec::new());
+            add_violation(world, "journal", format!("{name}: {mismatch}"), Vec::new());
         }
     }
 }
@@ -380,7 +380,7 @@ fn report_unfinished(world: &mut ChaosWorld) {
                 "{} task(s) have no outcome; busy: {}; {}",
                 unfinished_tasks.len(),
                 busy.join(", "),
-                explain(world, &unfinished_tasks)
+                describe_task_states(world, &unfinished_tasks)
             ),
         )
     };
@@ -402,7 +402,7 @@ fn report_unfinished(world: &mut ChaosWorld) {
 }
 
 /// Returns what the masters report about the state of each task, for up to 20 tasks.
-fn explain(world: &ChaosWorld, tasks: &[TaskKey]) -> String {
+fn describe_task_states(world: &ChaosWorld, tasks: &[TaskKey]) -> String {
     let state = |key: &TaskKey| {
         world.actors().find_map(|actor| {
             let RoleMachine::Master(master) = world.state_machine(actor)? else {

@@ -64,7 +64,7 @@ use self::progress::ProgressChecker;
 use self::reference::ReferenceChecker;
 use self::rules::RuleChecker;
 use self::runs::RunLog;
-use self::task_book::{Origin, SentTask, TaskBook};
+use self::task_book::{Origin, TaskBook, TaskDescription};
 use crate::actor::{ActorId, Observation, Observer};
 use crate::chaos_task::Quirk;
 use crate::world::HostClock;
@@ -142,7 +142,7 @@ impl ActorsByRole {
     fn eligible_workers(
         &self,
         master_id: MasterId,
-        task: &SentTask,
+        task: &TaskDescription,
     ) -> impl Iterator<Item = ActorId> {
         let master = self.masters.iter().find(|(_, id)| *id == master_id);
         let template = &task.template;
@@ -203,7 +203,7 @@ pub struct Checkers {
     actors: ActorsByRole,
     book: TaskBook,
     runs: RunLog,
-    ledger: OutcomeChecker,
+    outcomes: OutcomeChecker,
     /// Checks that needed files are kept and others deleted.
     pub cache: CacheChecker,
     cancel: CancelChecker,
@@ -255,7 +255,7 @@ impl Checkers {
             actors,
             book: TaskBook::default(),
             runs: RunLog::default(),
-            ledger: OutcomeChecker::default(),
+            outcomes: OutcomeChecker::default(),
             failures: FailureChecker::default(),
             host_faults: HostFaultChecker::default(),
             storage: storage::StorageChecker::default(),
@@ -280,16 +280,16 @@ impl Checkers {
         self.actors
             .masters
             .iter()
-            .flat_map(|(_, master)| self.ledger.unfinished(&self.book, *master))
+            .flat_map(|(_, master)| self.outcomes.unfinished(&self.book, *master))
             .collect()
     }
 
     /// Returns the result files that no task can still need. Files that were inputs to other tasks
     /// are excluded, because they may be kept for a retry or a recomputation.
     pub fn unneeded_results(&self) -> BTreeSet<muster_proto::Digest> {
-        self.ledger
+        self.outcomes
             .result_files()
-            .filter(|digest| !self.book.made_inputs.contains(digest))
+            .filter(|digest| !self.book.outputs_used_as_inputs.contains(digest))
             .copied()
             .collect()
     }
@@ -431,7 +431,7 @@ impl Observer for Checkers {
             runs: &self.runs,
         };
         self.durable.observe(facts, observation, findings);
-        self.ledger.observe(facts, observation, findings);
+        self.outcomes.observe(facts, observation, findings);
         self.identity.observe(facts, observation, findings);
         self.cache.observe_writes(observation);
         self.storage.observe(facts, observation, findings);
@@ -449,7 +449,7 @@ impl Observer for Checkers {
         self.rules.observe(facts, observation, findings);
         self.reserves.observe(facts, observation, findings);
         self.features.observe(now, facts, &self.rules, observation);
-        conservation::check(facts, &self.ledger, observation, findings);
+        conservation::check(facts, &self.outcomes, observation, findings);
         if let Some(fairness) = &mut self.fairness {
             fairness.observe(now, observation, findings);
         }

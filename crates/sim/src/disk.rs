@@ -56,7 +56,7 @@ impl SimulatedJournal {
         self.records.splice(..self.durable, records);
         self.discarded += removed as u64;
         self.durable -= removed;
-        self.fsync_upto = self.fsync_upto.map(|flushing| flushing - removed);
+        self.fsync_upto = self.fsync_upto.map(|covered| covered - removed);
         true
     }
 
@@ -103,7 +103,7 @@ impl SimulatedJournal {
     pub fn discard_durable(&mut self) {
         self.discarded += self.durable as u64;
         self.records.drain(..self.durable);
-        self.fsync_upto = self.fsync_upto.map(|flushing| flushing - self.durable);
+        self.fsync_upto = self.fsync_upto.map(|covered| covered - self.durable);
         self.durable = 0;
     }
 

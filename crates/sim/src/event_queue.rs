@@ -15,12 +15,12 @@ use muster_proto::Time;
 pub struct EventQueue<E> {
     /// Events of the current second or before. Empty only if the whole queue is.
     current: BinaryHeap<Reverse<Entry<E>>>,
-    second: u64,
+    current_second: u64,
     /// Later events of the current minute, by second.
-    seconds: Buckets<E>,
-    minute: u64,
+    second_buckets: Buckets<E>,
+    current_minute: u64,
     /// Events after the current minute, by minute.
-    minutes: Buckets<E>,
+    minute_buckets: Buckets<E>,
     scheduled_count: u64,
 }
 
@@ -35,10 +35,10 @@ impl<E> EventQueue<E> {
     pub fn new() -> Self {
         Self {
             current: BinaryHeap::new(),
-            second: 0,
-            seconds: BTreeMap::new(),
-            minute: 0,
-            minutes: BTreeMap::new(),
+            current_second: 0,
+            second_buckets: BTreeMap::new(),
+            current_minute: 0,
+            minute_buckets: BTreeMap::new(),
             scheduled_count: 0,
         }
     }
@@ -52,14 +52,14 @@ impl<E> EventQueue<E> {
         let second = at.0 >> BUCKET_SECOND_BITS;
         let minute = second >> BUCKET_MINUTE_BITS;
         if self.current.is_empty() {
-            (self.second, self.minute) = (second, minute);
+            (self.current_second, self.current_minute) = (second, minute);
         }
-        if second <= self.second {
+        if second <= self.current_second {
             self.current.push(entry);
-        } else if minute <= self.minute {
-            self.seconds.entry(second).or_default().push(entry);
+        } else if minute <= self.current_minute {
+            self.second_buckets.entry(second).or_default().push(entry);
         } else {
-            self.minutes.entry(minute).or_default().push(entry);
+            self.minute_buckets.entry(minute).or_default().push(entry);
         }
     }
 
@@ -79,18 +79,18 @@ impl<E> EventQueue<E> {
 
     /// Loads the next second that has events.
     fn load_next_second(&mut self) {
-        if self.seconds.is_empty()
-            && let Some((minute, bucket)) = self.minutes.pop_first()
+        if self.second_buckets.is_empty()
+            && let Some((minute, bucket)) = self.minute_buckets.pop_first()
         {
-            self.minute = minute;
+            self.current_minute = minute;
             for entry in bucket {
                 // Unwrap `Reverse`, and take the microseconds of the entry's time.
                 let second = entry.0.due.0.0 >> BUCKET_SECOND_BITS;
-                self.seconds.entry(second).or_default().push(entry);
+                self.second_buckets.entry(second).or_default().push(entry);
             }
         }
-        if let Some((second, bucket)) = self.seconds.pop_first() {
-            self.second = second;
+        if let Some((second, bucket)) = self.second_buckets.pop_first() {
+            self.current_second = second;
             self.current = BinaryHeap::from(bucket);
         }
     }
@@ -154,8 +154,8 @@ mod tests {
         let mut popped = Vec::new();
         let mut now = 0;
         for n in 0..5_000_u64 {
-            let ahead = *rng.pick(&[0, 300, 900_000, 40_000_000, 4_000_000_000]);
-            let at = now + rng.below(ahead + 1);
+            let max_delay_us = *rng.pick(&[0, 300, 900_000, 40_000_000, 4_000_000_000]);
+            let at = now + rng.below(max_delay_us + 1);
             queue.schedule(Time(at), n);
             expected.push((at, n));
             if rng.permille(600)
@@ -184,8 +184,8 @@ mod tests {
             assert!((at, sequence) >= last, "{at:?} comes after {last:?}");
             last = (at, sequence);
             for step in 0..rng.between(1, 2) {
-                let ahead = *rng.pick(&[0, 500, 2_000_000, 90_000_000]);
-                queue.schedule(Time(at.0 + rng.below(ahead + 1)), 2 * n + step);
+                let max_delay_us = *rng.pick(&[0, 500, 2_000_000, 90_000_000]);
+                queue.schedule(Time(at.0 + rng.below(max_delay_us + 1)), 2 * n + step);
             }
         }
     }

@@ -170,8 +170,8 @@ impl Direction {
 
     /// Drops the undelivered packets of a dead sender. If the direction is not cut, a random prefix
     /// still arrives.
-    pub fn drop_undelivered(&mut self, cut: bool, rng: &mut Rng) {
-        let len = if cut {
+    pub fn drop_undelivered(&mut self, is_cut: bool, rng: &mut Rng) {
+        let len = if is_cut {
             0
         } else {
             rng.below(self.packets.len() as u64 + 1) as usize
@@ -299,8 +299,8 @@ impl Network {
     }
 
     /// Cuts or heals one direction.
-    pub fn set_partition(&mut self, from: ActorId, to: ActorId, cut: PartitionState) {
-        match cut {
+    pub fn set_partition(&mut self, from: ActorId, to: ActorId, state: PartitionState) {
+        match state {
             PartitionState::Cut => self.cuts.insert((from, to)),
             PartitionState::Healed => self.cuts.remove(&(from, to)),
         };

@@ -151,8 +151,8 @@ impl RoleMachine {
             return None;
         };
         // Skip the check while a tick is due, because a task may not have reached its queue yet.
-        let is_at_rest = master.deadline().is_none_or(|deadline| deadline.at > now);
-        let mut open = master.state().open.keys().filter(|_| is_at_rest);
+        let no_tick_due = master.deadline().is_none_or(|deadline| deadline.at > now);
+        let mut open = master.state().open.keys().filter(|_| no_tick_due);
         let unexplained = CurrentState::Waiting(WaitCause::Unknown.into());
         let task = open.find(|task| master.current_state(now, *task) == unexplained)?;
         Some(TaskKey {
@@ -173,20 +173,20 @@ impl RoleMachine {
                 state.take_unreferenced();
                 state.take_unused_templates();
                 state.lineage.take_unneeded();
-                let restored = compacted(&state);
-                let difference = [&state, &restored]
+                let after_compaction = compacted(&state);
+                let mismatched_state = [&state, &after_compaction]
                     .into_iter()
                     .find(|state| *state != master.state());
-                difference.map(|state| describe_difference(state, master.state()))
+                mismatched_state.map(|state| describe_difference(state, master.state()))
             }
             RoleMachine::Foreman(foreman) => {
                 let mut spool = muster_foreman::Spool::default();
                 decode_records(records).for_each(|event| spool.apply(&event));
-                let restored = compacted(&spool);
-                let difference = [&spool, &restored]
+                let after_compaction = compacted(&spool);
+                let mismatched_state = [&spool, &after_compaction]
                     .into_iter()
                     .find(|spool| *spool != foreman.spool());
-                difference.map(|spool| describe_difference(spool, foreman.spool()))
+                mismatched_state.map(|spool| describe_difference(spool, foreman.spool()))
             }
             RoleMachine::Worker(_) | RoleMachine::User(_) | RoleMachine::DemandReader(_) => None,
         }

@@ -4,6 +4,7 @@
 //! [`RunReport`] contains all measurements.
 
 mod build;
+mod draws;
 mod kept_pool;
 mod metrics;
 mod pools;
@@ -40,7 +41,7 @@ pub struct RunOptions {
     /// The seed of all random numbers.
     pub seed: u64,
     /// The `--set` overrides that were applied to the scenario, for the report.
-    pub set: Vec<String>,
+    pub overrides: Vec<String>,
     /// A real clock in nanoseconds, to measure the time that masters' state machines take. Nothing in the simulation
     /// depends on it.
     pub stopwatch: Option<fn() -> u64>,
@@ -67,28 +68,31 @@ fn run_to_end(scenario: &Scenario, options: &RunOptions, built: BuiltScenario) -
         mut world,
         mut pools,
         actors_by_name,
-        submitted,
+        task_count: submitted,
     } = built;
-    let end = scenario.span.map(|span| Time(0) + span.0);
-    let last_event = Time(0) + scenario.last_event().0;
+    let deadline = scenario.span.map(|span| Time(0) + span.0);
+    let last_event_at = Time(0) + scenario.last_action_at().0;
     for (n, event) in scenario.events.iter().enumerate() {
         pools.schedule(Time(0) + event.at.0, PoolEvent::ScenarioEvent(n));
     }
-    let mut has_begun = false;
+    let mut is_measuring = false;
     loop {
         // Measure CPU load from the first submit onwards.
-        if !has_begun && world.observer.has_submit() {
-            has_begun = true;
+        if !is_measuring && world.observer.has_submit() {
+            is_measuring = true;
             world.reset_processor_times();
         }
         let next = [world.next_at(), pools.next_at()].into_iter().flatten();
-        let Some(at) = next.min().filter(|at| end.is_none_or(|end| *at <= end)) else {
+        let Some(at) = next
+            .min()
+            .filter(|at| deadline.is_none_or(|deadline| *at <= deadline))
+        else {
             break;
         };
-        let all_tasks_ended = world.observer.tasks_ended() == submitted && end.is_none();
-        let no_workers_left = pools.have_ended() && end.is_none() && at > last_event;
+        let all_tasks_ended = world.observer.tasks_ended() == submitted && deadline.is_none();
+        let no_workers_left = pools.have_ended() && deadline.is_none() && at > last_event_at;
         // Running tasks count as activity however long they take, unless they hang.
-        let active_until = world.latest_run_end().max(last_event);
+        let active_until = world.latest_run_end().max(last_event_at);
         let is_stalled = at > world.observer.latest_outcome().max(active_until) + STALL_TIMEOUT;
         if all_tasks_ended || no_workers_left || is_stalled {
             break;
@@ -100,18 +104,25 @@ fn run_to_end(scenario: &Scenario, options: &RunOptions, built: BuiltScenario) -
                 Some(PoolEvent::ScenarioEvent(n)) => {
                     perform_event(scenario, n, &mut world, &mut pools, &actors_by_name)
                 }
-                Some(due) => pools.handle_event(due, &mut world),
+                Some(pool_event) => pools.handle_event(pool_event, &mut world),
                 None => {}
             }
         } else {
             world.process_next_event();
         }
     }
-    if let Some(end) = end.filter(|_| world.observer.tasks_ended() < submitted) {
-        world.run_until(end);
+    if let Some(deadline) = deadline.filter(|_| world.observer.tasks_ended() < submitted) {
+        world.run_until(deadline);
     }
-    let (job_time, ended_pools) = (pools.job_time(), pools.exhausted_pools(scenario));
-    metrics::make_report(scenario, options, world, job_time, ended_pools, submitted)
+    let (job_time, exhausted_pools) = (pools.job_time(), pools.exhausted_pools(scenario));
+    metrics::make_report(
+        scenario,
+        options,
+        world,
+        job_time,
+        exhausted_pools,
+        submitted,
+    )
 }
 
 /// The simulation gives up after this long without a running task or a submit.
@@ -129,7 +140,7 @@ fn perform_event(
     n: usize,
     world: &mut World<RoleMachine, RunMetrics>,
     pools: &mut Pools,
-    names: &build::ActorsByName,
+    actors_by_name: &build::ActorsByName,
 ) {
     let event = &scenario.events[n];
     let description = match &event.action {
@@ -143,7 +154,7 @@ fn perform_event(
         }
         EventAction::Cut { site, duration } => {
             let heals_at = world.now() + duration.0;
-            if let Some(foreman) = names.get(site) {
+            if let Some(foreman) = actors_by_name.get(site) {
                 for parent in world.parents(*foreman).to_vec() {
                     world.cut_direction(*foreman, parent, heals_at);
                     world.cut_direction(parent, *foreman, heals_at);
@@ -152,7 +163,7 @@ fn perform_event(
             format!("{site} is cut off for {} h", span_in_hours(duration.0))
         }
         EventAction::Crash { name, duration } => {
-            if let Some(actor) = names.get(name) {
+            if let Some(actor) = actors_by_name.get(name) {
                 world.observer.kill_cause = LossCause::Crash;
                 world.kill_process(*actor, Some(duration.0));
             }
@@ -162,7 +173,7 @@ fn perform_event(
             )
         }
         EventAction::Suspend { name, duration } => {
-            if let Some(actor) = names.get(name) {
+            if let Some(actor) = actors_by_name.get(name) {
                 world.pause_process(*actor, duration.0);
             }
             format!("{name} is suspended for {} h", span_in_hours(duration.0))

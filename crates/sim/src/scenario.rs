@@ -38,7 +38,7 @@ pub use daily_hours::DailyHours;
 pub use dist::{Dist, SHAPE_MAX, SHAPE_MIN, SPREAD_MAX};
 pub use host_times::HostTimes;
 pub use job_list::{
-    FoundJob, InvalidJobs, JobKind, JobList, LinkedFile, ListedTask, NamedFile, TaskLinks,
+    InvalidJobs, JobKind, JobList, LinkedFile, ListedTask, NamedFile, ParsedJob, TaskLinks,
     TaskNames, category_name, has_fixed_format, write_table,
 };
 pub use measured_times::{InvalidTimes, MeasuredTimes};
@@ -58,7 +58,7 @@ pub struct Scenario {
     /// The simulated duration. If `None`, the simulation ends when all work is done.
     pub span: Option<Duration>,
     /// Published results to compare the simulation with, keyed by their name in the report.
-    pub claims: BTreeMap<String, f64>,
+    pub published_figures: BTreeMap<String, f64>,
     pub masters: Vec<MasterSpec>,
     /// The work that users submit.
     pub work: Vec<WorkSpec>,
@@ -112,7 +112,7 @@ impl Scenario {
     }
 
     /// Returns the time of the last scripted action: a submit, the opening of a pool, or an event.
-    pub fn last_event(&self) -> Duration {
+    pub fn last_action_at(&self) -> Duration {
         let submits = self.work.iter().map(WorkSpec::last_submit);
         let pools = self.pools.iter().map(|pool| pool.opens_at);
         let events = self.events.iter().map(EventSpec::end);
@@ -319,7 +319,7 @@ pub struct PoolSpec {
     /// The number of machines that the workers run on.
     pub machines: u32,
     /// The share of machines that are never free, between 0 and 1.
-    pub unused_share: f64,
+    pub unavailable_share: f64,
     /// The speed of the machines; 1 is the reference.
     pub speed: Option<SpeedDistribution>,
     /// Cores of one worker.
@@ -358,7 +358,7 @@ pub struct PoolSpec {
     /// worker was first requested. `None` means no restarts.
     pub restart_period: Option<Dist>,
     /// The `muster pool` options, if the pool starts workers on demand.
-    pub kept: Option<OnDemandSpec>,
+    pub on_demand: Option<OnDemandSpec>,
 }
 
 /// Outages that affect all workers of a pool at once.

@@ -26,7 +26,7 @@ pub enum TaskModel {
     /// Run times and failures are drawn at random.
     Random(RandomTasks),
     /// Each task replays a recorded result.
-    Recorded(ReplayedTasks),
+    Recorded(RecordedTasks),
     /// Run times and files come from a job list, and everything else is drawn at random.
     Listed(RandomTasks, Arc<JobList>),
 }
@@ -55,7 +55,7 @@ pub struct RandomTasks {
 /// Tasks with recorded results, which are the same for every attempt. Requires a simulation with a
 /// single master.
 #[derive(Clone, Debug)]
-pub struct ReplayedTasks {
+pub struct RecordedTasks {
     /// The number of the first task.
     pub first_task: TaskId,
     /// The result of each task on a machine of speed 1, with its run time.
@@ -190,7 +190,7 @@ impl TaskModel {
 
 /// Returns whether a named output stays at its site or is returned to the master.
 pub(crate) fn location_of(file: &LinkedFile, keeps_intermediates: bool) -> OutputLocation {
-    if file.stays_at_site || keeps_intermediates && file.readers > 0 {
+    if file.stays_at_site || keeps_intermediates && file.reader_count > 0 {
         OutputLocation::Site
     } else {
         OutputLocation::Master
@@ -212,7 +212,7 @@ fn listed_job<'a>(list: &'a JobList, argv: &Argv) -> Option<&'a ListedTask> {
     list.jobs.get(TaskModel::job_from_argv(argv)?)
 }
 
-impl ReplayedTasks {
+impl RecordedTasks {
     /// # Panics
     /// Panics if the attempt belongs to another task model.
     fn run_result(&self, attempt: AttemptId) -> &RunResult {

@@ -207,7 +207,7 @@ struct Host<B: RoleStateMachine> {
     /// Real time spent in the state machine, in nanoseconds, if measured.
     state_machine_ns: u64,
     /// The number of inputs that the state machine has handled.
-    inputs: u64,
+    input_count: u64,
     journal: SimulatedJournal,
     processor: Option<Box<processor::Processor>>,
     details: Box<HostDetails<B>>,
@@ -223,7 +223,7 @@ struct HostDetails<B: RoleStateMachine> {
     /// The channels to other workers of the site, created on first use.
     peer_channel: Option<LinkChannels>,
     /// Events that arrived while the process was paused.
-    backlog: Vec<ScheduledEvent>,
+    paused_events: Vec<ScheduledEvent>,
     /// Why the host cannot run tasks, and until when.
     fault: Option<(Loss, Time)>,
     stall: disk_stalls::DiskStall,
@@ -276,7 +276,7 @@ impl GatedEffect {
 struct ParentDialer {
     parent: ActorId,
     /// The back-off before the next attempt to connect.
-    pause: Span,
+    backoff: Span,
 }
 
 #[derive(Debug)]
@@ -351,7 +351,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             role: actor_spec.peer.role,
             speed: 1.0,
             state_machine_ns: 0,
-            inputs: 0,
+            input_count: 0,
             journal: SimulatedJournal::default(),
             processor: None,
             details: Box::new(HostDetails {
@@ -359,7 +359,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 contents: BTreeMap::new(),
                 store: stores::StoreState::default(),
                 peer_channel: None,
-                backlog: Vec::new(),
+                paused_events: Vec::new(),
                 fault: None,
                 stall: Default::default(),
             }),
@@ -446,7 +446,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         if let Some(actor) = self.process_of_event(&event)
             && self.actors[actor.0].is_paused
         {
-            self.actors[actor.0].details.backlog.push(event);
+            self.actors[actor.0].details.paused_events.push(event);
         } else if let Some(event) = self.defer_if_disk_stalled(event) {
             self.apply_event(event);
         }
@@ -518,12 +518,12 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 actor,
                 incarnation,
                 request,
-            } => self.data_read(actor, incarnation, *request),
+            } => self.finish_data_read(actor, incarnation, *request),
             ScheduledEvent::DataWritten {
                 actor,
                 incarnation,
                 request,
-            } => self.data_written(actor, incarnation, &request.frame),
+            } => self.finish_data_write(actor, incarnation, &request.frame),
             ScheduledEvent::CheckDisk { actor } => self.check_disk(actor),
             ScheduledEvent::Restart { actor } => self.start_process(actor),
             ScheduledEvent::Resume { actor } => self.resume_process(actor),
@@ -575,8 +575,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         if let (Some(clock), Some(start_ns)) = (stopwatch, start_ns) {
             host.state_machine_ns += clock().saturating_sub(start_ns);
         }
-        host.inputs += 1;
-        if host.inputs.is_multiple_of(self.config.check_interval) {
+        host.input_count += 1;
+        if host.input_count.is_multiple_of(self.config.check_interval) {
             process.state_machine.check();
         }
         self.inputs_this_instant += 1;
@@ -635,7 +635,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         if self.actors[actor.0].is_paused {
             self.actors[actor.0]
                 .details
-                .backlog
+                .paused_events
                 .push(ScheduledEvent::Wake { actor, incarnation });
             return;
         }
@@ -720,7 +720,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     /// took, if measured.
     pub fn state_machine_cost(&self, actor: ActorId) -> (u64, u64) {
         (
-            self.actors[actor.0].inputs,
+            self.actors[actor.0].input_count,
             self.actors[actor.0].state_machine_ns,
         )
     }

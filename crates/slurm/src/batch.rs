@@ -66,23 +66,23 @@ pub async fn run(arguments: &[String]) -> Result<u8> {
         element: Element::of_command(arguments),
         job: job.into(),
     };
-    let files = allocation.files();
-    let restarts = files
+    let spooled_job = allocation.files();
+    let restarts = spooled_job
         .read_attempt()
         .map_or(0, |previous| previous.restarts + 1);
     if restarts > 0 && allocation.job.is_never_requeued {
         return ScriptEnd::Interrupted.report();
     }
-    files.clear()?;
+    spooled_job.clear()?;
     let run = Run {
         host: host_name(),
         start_s: now_s(),
         restarts,
         is_running: true,
     };
-    files.write_attempt(&run)?;
+    spooled_job.write_attempt(&run)?;
     let script = start_script(&allocation, restarts)?;
-    match supervise_script(script, &allocation.job, &files).await? {
+    match supervise_script(script, &allocation.job, &spooled_job).await? {
         Some(status) => status
             .signal()
             .map_or(
@@ -92,7 +92,7 @@ pub async fn run(arguments: &[String]) -> Result<u8> {
             .report(),
         // The user has asked to requeue the job.
         None => {
-            files.write_attempt(&Run {
+            spooled_job.write_attempt(&Run {
                 is_running: false,
                 ..run
             })?;
@@ -102,8 +102,8 @@ pub async fn run(arguments: &[String]) -> Result<u8> {
 }
 
 fn start_script(allocation: &Allocation, restarts: u32) -> Result<Child> {
-    let files = allocation.files();
-    let launch = files
+    let spooled_job = allocation.files();
+    let launch = spooled_job
         .read_launch()
         .context("cannot read the job's script and settings")?;
     let [input, output, error] = allocation.stream_paths();
@@ -117,7 +117,7 @@ fn start_script(allocation: &Allocation, restarts: u32) -> Result<Child> {
         .chain(allocation.variables()?);
     let worker_variables =
         env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_inherited));
-    let mut command = Command::new(files.script());
+    let mut command = Command::new(spooled_job.script());
     command
         .args(launch.arguments.iter().map(os_string))
         .process_group(0);
@@ -153,7 +153,7 @@ fn is_inherited(name: &str) -> bool {
 async fn supervise_script(
     mut script: Child,
     job: &SbatchJob,
-    files: &SpooledJob,
+    spooled_job: &SpooledJob,
 ) -> Result<Option<ExitStatus>> {
     // Catch SIGTERM, so that the wrapper keeps running during the script's grace period. The worker
     // sends SIGTERM to the script as well.
@@ -185,7 +185,7 @@ async fn supervise_script(
             });
     let (mut handled_count, mut requeue_at) = (0, None);
     loop {
-        let (status, requests) = (script.try_wait()?, files.requests());
+        let (status, requests) = (script.try_wait()?, spooled_job.requests());
         if requests.contains(&ControlRequest::Requeue) {
             let deadline = *requeue_at.get_or_insert(clock.now() + GRACE_DEFAULT);
             if status.is_some() || clock.now() >= deadline {
@@ -198,23 +198,25 @@ async fn supervise_script(
             .take_if(|(deadline, _)| clock.now() >= *deadline)
             .map(|(_, request)| request);
         for request in requests.iter().copied().skip(handled_count).chain(due) {
-            send_signal(request, script.id(), files);
+            send_signal(request, script.id(), spooled_job);
         }
         handled_count = handled_count.max(requests.len());
         timeout(REQUEST_INTERVAL, child_ended.recv()).await.ok();
     }
 }
 
-fn send_signal(request: ControlRequest, script: u32, files: &SpooledJob) {
+fn send_signal(request: ControlRequest, script_pid: u32, spooled_job: &SpooledJob) {
     match request {
-        ControlRequest::Requeue => {
-            send_signal(ControlRequest::SignalAll(libc::SIGTERM), script, files)
-        }
-        ControlRequest::SignalScript(signal) => kill(script.cast_signed(), signal),
+        ControlRequest::Requeue => send_signal(
+            ControlRequest::SignalAll(libc::SIGTERM),
+            script_pid,
+            spooled_job,
+        ),
+        ControlRequest::SignalScript(signal) => kill(script_pid.cast_signed(), signal),
         // Each `srun` in the process group forwards the signal to its step.
-        ControlRequest::SignalAll(signal) => signal_group(script, signal),
+        ControlRequest::SignalAll(signal) => signal_group(script_pid, signal),
         ControlRequest::SignalSteps(signal, selected_step) => {
-            let steps = files.steps().filter(|(number, step)| {
+            let steps = spooled_job.steps().filter(|(number, step)| {
                 step.end.is_none()
                     && selected_step.is_none_or(|selected_step| selected_step == *number)
             });

@@ -9,7 +9,7 @@ use muster_proto::limits::FILES_PER_TASK_MAX;
 use muster_proto::task::{Dependency, DependencyKind, ThinVec};
 
 use crate::job::{Element, SbatchJob};
-use crate::listing::{JobWithState, list_open};
+use crate::listing::{JobWithState, list_unfinished};
 use crate::selection::{JobIds, JobSelection};
 
 /// The dependencies of one `sbatch` call. Most are common to all its jobs. Those of type
@@ -32,7 +32,7 @@ impl Dependencies {
         for part in text.split(',').filter(|part| !part.is_empty()) {
             // `singleton` waits for the user's unfinished jobs that have the same name.
             if part == "singleton" {
-                let mut same_name_jobs = list_open(client).await?;
+                let mut same_name_jobs = list_unfinished(client).await?;
                 same_name_jobs.retain(|predecessor| {
                     predecessor.is_open()
                         && (&predecessor.job().name, predecessor.job().uid) == (&job.name, job.uid)
@@ -54,13 +54,13 @@ impl Dependencies {
                      afterany, aftercorr and singleton"
                 ),
             };
-            let (per_element, shared): (Vec<_>, Vec<_>) = find_jobs(client, ids)
+            let (per_element, common): (Vec<_>, Vec<_>) = find_jobs(client, ids)
                 .await?
                 .into_iter()
                 .partition(|predecessor| {
                     type_name == "aftercorr" && predecessor.allocation.element.is_some()
                 });
-            dependencies.common.extend(dependencies_on(&shared, &kind));
+            dependencies.common.extend(dependencies_on(&common, &kind));
             for predecessor in per_element {
                 let index = predecessor
                     .allocation

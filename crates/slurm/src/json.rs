@@ -48,7 +48,7 @@ pub fn squeue_job(entry: &JobWithState) -> Value {
         "submit_time": entry.submit_s().unwrap_or(0),
         "start_time": entry.start_s().unwrap_or(0),
         "end_time": entry.end_s().unwrap_or(0),
-        "restart_cnt": entry.run().map_or(0, |run| run.restarts),
+        "restart_cnt": entry.attempt().map_or(0, |run| run.restarts),
     });
     add_common_fields(fields, entry)
 }

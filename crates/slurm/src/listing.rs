@@ -49,18 +49,18 @@ pub async fn list_from(client: &Client, first: u64) -> Result<Vec<JobWithState>>
 
 /// Returns all unfinished jobs, and possibly some finished ones. It scans backwards from the newest
 /// task until it has seen every unfinished task.
-pub async fn list_open(client: &Client) -> Result<Vec<JobWithState>> {
+pub async fn list_unfinished(client: &Client) -> Result<Vec<JobWithState>> {
     // Read the last task ID before counting the unfinished tasks. If a task is submitted between
     // the two calls, the scan looks for one task too many. It then takes longer, but misses no job.
     let numbering = client.numbering().await?;
     let tasks = client.status().await?.tasks;
-    let (mut pages, mut unseen_open) = (Vec::new(), tasks.waiting + tasks.leased);
+    let (mut pages, mut unfinished_left) = (Vec::new(), tasks.waiting + tasks.leased);
     let mut next_to_read = numbering.last_task();
-    while let Some(TaskId(last)) = next_to_read.filter(|_| unseen_open > 0) {
+    while let Some(TaskId(last)) = next_to_read.filter(|_| unfinished_left > 0) {
         let before = last.saturating_sub(PAGE_TASKS);
         let page = fetch_records(client, before + 1, last).await?;
-        unseen_open =
-            unseen_open.saturating_sub(page.iter().filter(|record| is_open(record)).count() as u64);
+        unfinished_left = unfinished_left
+            .saturating_sub(page.iter().filter(|record| is_unfinished(record)).count() as u64);
         pages.push(page);
         next_to_read = numbering.last_up_to(TaskId(before));
     }
@@ -74,11 +74,13 @@ async fn fetch_records(client: &Client, mut first: u64, last: u64) -> Result<Vec
         let page = client.list_tasks(TaskId(first), TaskId(last)).await?;
         let page = page
             .context("the master runs an earlier release: restart the master with this release")?;
-        let Some(end) = page.last() else { break };
-        first = end.task.0 + 1;
+        let Some(last_record) = page.last() else {
+            break;
+        };
+        first = last_record.task.0 + 1;
         relevant.extend(
             page.into_iter()
-                .filter(|record| record.batch_job.is_some() || is_open(record)),
+                .filter(|record| record.batch_job.is_some() || is_unfinished(record)),
         );
     }
     Ok(relevant)
@@ -119,7 +121,7 @@ fn jobs_from_records(records: impl IntoIterator<Item = TaskRecord>) -> Vec<JobWi
         .collect()
 }
 
-fn is_open(record: &TaskRecord) -> bool {
+fn is_unfinished(record: &TaskRecord) -> bool {
     matches!(record.state, TaskState::Waiting | TaskState::Running)
 }
 
@@ -129,11 +131,11 @@ impl JobWithState {
     }
 
     pub fn is_open(&self) -> bool {
-        is_open(&self.record)
+        is_unfinished(&self.record)
     }
 
     /// Returns the job's latest attempt, if there was one and this user may read it.
-    pub fn run(&self) -> Option<&Run> {
+    pub fn attempt(&self) -> Option<&Run> {
         self.latest_attempt
             .get_or_init(|| self.allocation.files().read_attempt())
             .as_ref()
@@ -143,14 +145,14 @@ impl JobWithState {
         // The master also reports a task as running while it is only queued at a worker, so check
         // the attempt file that a job writes when it starts. If not even the job's script is
         // visible, the job belongs to another user, and we assume that it has started.
-        let has_begun = || {
-            self.run().map_or_else(
+        let has_started = || {
+            self.attempt().map_or_else(
                 || !self.allocation.files().script().exists(),
                 |run| run.is_running,
             )
         };
         match (self.record.state, &self.record.failure) {
-            (TaskState::Running, _) if has_begun() => State::RUNNING,
+            (TaskState::Running, _) if has_started() => State::RUNNING,
             (TaskState::Waiting | TaskState::Running, _) => State::PENDING,
             (TaskState::Done, _) => State::COMPLETED,
             (TaskState::Cancelled, _) | (_, Some(Failure::Dependency(_))) => State::CANCELLED,
@@ -206,7 +208,7 @@ impl JobWithState {
 
     /// Returns the host on which the job runs or ran.
     pub fn host(&self) -> Option<&str> {
-        let host = self.run().map_or(&self.record.host, |run| &run.host);
+        let host = self.attempt().map_or(&self.record.host, |run| &run.host);
         (self.state() != State::PENDING && !host.is_empty()).then_some(host)
     }
 
@@ -216,7 +218,7 @@ impl JobWithState {
 
     pub fn start_s(&self) -> Option<u64> {
         match self.state() {
-            State::RUNNING => self.run().map(|run| run.start_s),
+            State::RUNNING => self.attempt().map(|run| run.start_s),
             _ if self.record.host.is_empty() => None,
             _ => self
                 .end_s()

@@ -127,15 +127,16 @@ async fn submit(client: &Client, args: &Args, script: &[u8]) -> Result<TaskRange
     // file system. The spool directories are kept inside the marker directory.
     let (_marker, place) = DirectoryMarker::create(MarkerLifetime::Queue)
         .context("no private directory can be made beside the working directory")?;
-    let base = Path::new(&os_string(&place.marker)).join(format!("jobs-{}", project::name()?));
-    remove_expired_spools(client, &base).await?;
+    let spool_root =
+        Path::new(&os_string(&place.marker)).join(format!("jobs-{}", project::name()?));
+    remove_expired_spools(client, &spool_root).await?;
     let launch = Launch {
         arguments: args.script.iter().skip(1).cloned().collect(),
         environment,
         place,
     };
-    let spool = spool::save(&base, script, &launch)
-        .with_context(|| format!("cannot write to {}", base.display()))?;
+    let spool = spool::save(&spool_root, script, &launch)
+        .with_context(|| format!("cannot write to {}", spool_root.display()))?;
     let default_name = if args.wrap.is_some() {
         "wrap"
     } else {
@@ -215,12 +216,15 @@ async fn wait(client: &Client, tasks: TaskRange) -> Result<u8> {
 }
 
 /// Removes the spool directories of jobs that are too old to be listed.
-async fn remove_expired_spools(client: &Client, base: &Path) -> Result<()> {
-    let old = spool::find_unchanged(base, now_s().saturating_sub(RETENTION_S));
-    if !old.is_empty() {
+async fn remove_expired_spools(client: &Client, spool_root: &Path) -> Result<()> {
+    let old_spools = spool::find_unchanged(spool_root, now_s().saturating_sub(RETENTION_S));
+    if !old_spools.is_empty() {
         let jobs = list_from(client, 1).await?;
-        let used: BTreeSet<&String> = jobs.iter().map(|job| &job.job().spool).collect();
-        for path in old.iter().filter(|path| !used.contains(&text_of(path))) {
+        let spools_in_use: BTreeSet<&String> = jobs.iter().map(|job| &job.job().spool).collect();
+        for path in old_spools
+            .iter()
+            .filter(|path| !spools_in_use.contains(&text_of(path)))
+        {
             // A failed removal is retried at the next daily cleanup.
             fs::remove_dir_all(path).ok();
         }

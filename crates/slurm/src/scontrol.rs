@@ -163,7 +163,7 @@ fn describe_job(entry: &JobWithState) -> Vec<String> {
     let [submit, start, end] =
         [entry.submit_s(), entry.start_s(), entry.end_s()].map(|at_s| date(at_s, "Unknown"));
     let [input, output, error] = allocation.stream_paths();
-    let ((code, signal), restarts) = (entry.exit(), entry.run().map_or(0, |run| run.restarts));
+    let ((code, signal), restarts) = (entry.exit(), entry.attempt().map_or(0, |run| run.restarts));
     let (state, reason, requeue) = (
         entry.state().0,
         entry.reason(),

@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result, ensure};
 use muster_frontend::Client;
 
 use crate::allocation::Allocation;
-use crate::listing::{JobWithState, State, list_from, list_open};
+use crate::listing::{JobWithState, State, list_from, list_unfinished};
 use crate::records;
 use crate::values::parse_array;
 
@@ -116,10 +116,11 @@ impl JobSelection {
     /// Fetches the jobs that `ids` selects. Without IDs, fetches at least all jobs in the requested
     /// `states`. The caller applies the other filters with `allows`.
     pub async fn candidates(&self, client: &Client) -> Result<Vec<JobWithState>> {
-        let is_open = |name: &String| ["PENDING", "PD", "RUNNING", "R"].contains(&name.as_str());
+        let is_unfinished =
+            |name: &String| ["PENDING", "PD", "RUNNING", "R"].contains(&name.as_str());
         let Some(first) = self.ids.numbers().next() else {
-            return if !self.states.is_empty() && self.states.iter().all(is_open) {
-                list_open(client).await
+            return if !self.states.is_empty() && self.states.iter().all(is_unfinished) {
+                list_unfinished(client).await
             } else {
                 list_from(client, 1).await
             };

@@ -98,7 +98,7 @@ impl Row {
         match self.cores() {
             (_, 0) => ("n/a", "n/a"),
             (0, _) => ("idle", "idle"),
-            (used, total) if used < total => ("mixed", "mix"),
+            (busy, total) if busy < total => ("mixed", "mix"),
             _ => ("allocated", "alloc"),
         }
     }

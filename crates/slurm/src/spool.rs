@@ -91,8 +91,8 @@ pub fn find_unchanged(base: &Path, since_s: u64) -> Vec<PathBuf> {
         path.metadata()
             .is_ok_and(|file| file.mtime() >= at_s.cast_signed())
     };
-    let stamp = base.join("cleaned");
-    if is_newer(&stamp, now_s() - 86_400) || fs::write(&stamp, "\n").is_err() {
+    let last_scan_file = base.join("cleaned");
+    if is_newer(&last_scan_file, now_s() - 86_400) || fs::write(&last_scan_file, "\n").is_err() {
         return Vec::new();
     }
     let entries = fs::read_dir(base).into_iter().flatten().flatten();
@@ -125,7 +125,7 @@ impl SpooledJob {
     }
 
     pub fn read_attempt(&self) -> Option<Run> {
-        read_json(&self.job_dir.join(RUN)).ok()
+        read_json(&self.job_dir.join(ATTEMPT)).ok()
     }
 
     /// Removes the steps and requests of the previous attempt.
@@ -136,8 +136,8 @@ impl SpooledJob {
         fs::write(self.job_dir.join(REQUESTS), "")
     }
 
-    pub fn write_attempt(&self, run: &Run) -> io::Result<()> {
-        write_json_atomically(&self.job_dir.join(RUN), run)
+    pub fn write_attempt(&self, attempt: &Run) -> io::Result<()> {
+        write_json_atomically(&self.job_dir.join(ATTEMPT), attempt)
     }
 
     /// Returns the steps with their numbers.
@@ -196,5 +196,5 @@ fn write_json_atomically(path: &Path, value: &impl Serialize) -> io::Result<()> 
 
 const SCRIPT: &str = "slurm_script";
 const LAUNCH: &str = "launch";
-const RUN: &str = "run";
+const ATTEMPT: &str = "run";
 const REQUESTS: &str = "requests";

@@ -117,29 +117,30 @@ fn fits_enclosing_task(step: &SbatchJob) -> bool {
 /// Runs a step's tasks on this host. Inside an `sbatch` job, also records the step in the job's
 /// spool directory.
 async fn run_step(args: &Args, allocation: &Allocation, step: &SbatchJob) -> Result<u8> {
-    let files = (!allocation.job.spool.is_empty()).then(|| allocation.files());
+    let spool = (!allocation.job.spool.is_empty()).then(|| allocation.files());
     let is_exclusive = !args.overlap && (args.exact || !step.label("exclusive").is_empty());
     // An exclusive step reserves cores by locking one file per core. The lock files are in the
     // spool directory, or else in the temporary directory, which is private to each sandboxed
     // Muster task.
-    let dir = files
+    let lock_dir = spool
         .as_ref()
-        .map_or_else(env::temp_dir, |files| files.directory().to_owned());
-    let _cores = if is_exclusive && (files.is_some() || env::var_os("MUSTER_SANDBOX").is_some()) {
-        let cores = env::var("MUSTER_CORES")
-            .ok()
-            .and_then(|text| text.parse().ok())
-            .filter(|_| files.is_none());
-        let total_cores = cores.unwrap_or(0).max(allocation.job.cores());
-        take_cores(&dir, total_cores, step.cores()).await?
-    } else {
-        Vec::new()
-    };
-    let number = files.as_ref().map_or(Ok(0), |files| files.reserve_step())?;
+        .map_or_else(env::temp_dir, |spool| spool.directory().to_owned());
+    let _core_locks =
+        if is_exclusive && (spool.is_some() || env::var_os("MUSTER_SANDBOX").is_some()) {
+            let muster_task_cores = env::var("MUSTER_CORES")
+                .ok()
+                .and_then(|text| text.parse().ok())
+                .filter(|_| spool.is_none());
+            let total_cores = muster_task_cores.unwrap_or(0).max(allocation.job.cores());
+            take_cores(&lock_dir, total_cores, step.cores()).await?
+        } else {
+            Vec::new()
+        };
+    let number = spool.as_ref().map_or(Ok(0), |spool| spool.reserve_step())?;
     let save_step = |record: &JobStep| {
-        files
+        spool
             .as_ref()
-            .map_or(Ok(()), |files| files.write_step(number, record))
+            .map_or(Ok(()), |spool| spool.write_step(number, record))
     };
     let signals = SIGNALS
         .iter()

@@ -66,7 +66,7 @@ impl Entry {
     /// Suppose that a file is deleted after record 5. A standby at record 5 still needs the
     /// deletion. A standby at record 6 must not get it, because record 6 may have added the file
     /// again.
-    fn is_covered_by(&self, durable: Lsn) -> bool {
+    fn is_obsolete_at(&self, durable: Lsn) -> bool {
         match self.change {
             Change::Record { .. } => self.lsn <= durable,
             Change::Forget(_) => self.lsn < durable,
@@ -104,7 +104,7 @@ impl Backlog {
     }
 
     /// Adds the deletion of a stored file.
-    pub fn push_forget(&mut self, digest: Digest) {
+    pub fn push_deletion(&mut self, digest: Digest) {
         self.push(Change::Forget(digest));
     }
 
@@ -113,7 +113,7 @@ impl Backlog {
         while let Some(entry) = self
             .entries
             .front()
-            .filter(|entry| entry.is_covered_by(durable))
+            .filter(|entry| entry.is_obsolete_at(durable))
         {
             self.bytes -= entry.memory_bytes();
             self.released_count += 1;
@@ -167,7 +167,7 @@ impl Cursor {
             }
             self.passed_count += 1;
             match &entry.change {
-                _ if entry.is_covered_by(self.start) => {}
+                _ if entry.is_obsolete_at(self.start) => {}
                 Change::Record { bytes, files, .. } => {
                     let missing = files.iter().filter(|digest| self.files.insert(**digest));
                     steps.extend(missing.map(|digest| Step::File(*digest)));

@@ -18,7 +18,7 @@ pub(crate) struct Mirror {
     /// The last record on the standby's disk, or `None` until the snapshot is installed.
     pub confirmed: Option<Lsn>,
     /// Whether the queue of unconfirmed records overflowed, so that the standby cannot catch up.
-    pub is_broken: bool,
+    pub has_overflowed: bool,
     /// Whether the catalog's last answer listed this mirror as in sync.
     pub is_listed_in_catalog: bool,
     stage: Stage,
@@ -27,7 +27,7 @@ pub(crate) struct Mirror {
     last_progress_at: Time,
     /// The standby's count of items stored over the current link. A change in this count shows that
     /// the standby is making progress.
-    items: u64,
+    stored_item_count: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -53,12 +53,12 @@ impl Mirror {
             id,
             link: Some(link),
             confirmed: None,
-            is_broken: false,
+            has_overflowed: false,
             is_listed_in_catalog: false,
             stage: Stage::Snapshot,
             last_report_at: now,
             last_progress_at: now,
-            items: 0,
+            stored_item_count: 0,
         }
     }
 
@@ -79,7 +79,7 @@ impl Mirror {
     /// Returns when the standby will be considered failed, unless it reports first.
     pub fn fails_at(&self) -> Time {
         let silent_at = self.last_report_at + STANDBY_TIMEOUT;
-        if self.link.is_none() || self.is_broken {
+        if self.link.is_none() || self.has_overflowed {
             // The standby has already failed.
             Time(0)
         } else if self.ack_limit().is_some() {
@@ -94,11 +94,11 @@ impl Mirror {
         let has_all_confirmed = self
             .confirmed
             .is_some_and(|confirmed| confirmed <= position.durable);
-        position.mirror == self.id && has_all_confirmed && !self.is_broken
+        position.mirror == self.id && has_all_confirmed && !self.has_overflowed
     }
 
     pub fn resume(&mut self, now: Time, link: LinkId) {
-        (self.link, self.last_report_at, self.items) = (Some(link), now, 0);
+        (self.link, self.last_report_at, self.stored_item_count) = (Some(link), now, 0);
     }
 
     /// Handles a progress report from the standby. `last_lsn` is the primary's last record.
@@ -107,8 +107,8 @@ impl Mirror {
         self.confirmed = self
             .confirmed
             .max(progress.durable.map(|lsn| lsn.min(last_lsn)));
-        if progress.items != self.items || self.confirmed == Some(last_lsn) {
-            (self.items, self.last_progress_at) = (progress.items, now);
+        if progress.items != self.stored_item_count || self.confirmed == Some(last_lsn) {
+            (self.stored_item_count, self.last_progress_at) = (progress.items, now);
         }
         let Some(confirmed) = self.confirmed else {
             return;

@@ -26,18 +26,19 @@ pub struct PrimaryConfig {
 }
 
 impl PrimaryConfig {
-    /// Returns whether this process may act as the primary when the catalog's record is `found`.
-    pub fn may_replace(&self, found: &PrimaryRecord) -> bool {
+    /// Returns whether this process may act as the primary when the catalog's record is `current`.
+    pub fn may_replace(&self, current: &PrimaryRecord) -> bool {
         let own = &self.own;
         // Each start of a master has a higher epoch, so an older record normally has a lower epoch.
         // The exception is a predecessor in our own state directory (`copy`) that wrote epoch 5 to
         // the catalog, but crashed before writing it to the journal. This process then has epoch 5
         // too.
-        let is_same_epoch_and_copy = found.epoch == own.epoch && found.copy == own.copy;
-        let is_earlier = found.epoch < own.epoch || is_same_epoch_and_copy;
+        let is_same_epoch_and_copy = current.epoch == own.epoch && current.copy == own.copy;
+        let is_earlier = current.epoch < own.epoch || is_same_epoch_and_copy;
         // Another process's record may be replaced only if it is older. If it names a standby, this
         // process must also have been told to take over.
-        found.process == own.process || is_earlier && (found.standby.is_none() || self.takes_over)
+        current.process == own.process
+            || is_earlier && (current.standby.is_none() || self.takes_over)
     }
 }
 
@@ -223,18 +224,18 @@ impl Primary {
                     READ_INTERVAL
                 },
         );
-        let Some(found) = self.found else { return };
+        let Some(current) = self.found else { return };
         if let Some(mirror) = &mut self.mirror {
-            mirror.is_listed_in_catalog = found.standby == Some(mirror.id);
+            mirror.is_listed_in_catalog = current.standby == Some(mirror.id);
         }
-        self.is_recorded |= found.is_own;
+        self.is_recorded |= current.is_own;
         // A delayed swap that names the mirror and expects version 7 fails once the record has
         // version 8. If the record at that version is ours and names no mirror, no standby can take
         // over.
-        let is_alone = found.is_own && found.standby.is_none();
+        let is_alone = current.is_own && current.standby.is_none();
         if self
             .named_at
-            .take_if(|version| is_alone && found.version > *version)
+            .take_if(|version| is_alone && current.version > *version)
             .is_some()
         {
             out.push(PrimaryOutput::Alone);
@@ -309,16 +310,18 @@ impl Primary {
         // is unchanged, so that the new version makes that swap fail.
         let must_cancel_swap = mirror_to_name.is_none() && self.named_at.is_some();
         let call = match self.found {
-            Some(found) if !found.is_own || found.standby != mirror_to_name || must_cancel_swap => {
+            Some(current)
+                if !current.is_own || current.standby != mirror_to_name || must_cancel_swap =>
+            {
                 if mirror_to_name.is_some() {
-                    self.named_at = Some(found.version);
+                    self.named_at = Some(current.version);
                 }
                 let record = PrimaryRecord {
                     standby: mirror_to_name,
                     ..self.config.own.clone()
                 };
                 CatalogCall::Swap {
-                    expect: found.version,
+                    expect: current.version,
                     record,
                 }
             }
@@ -364,7 +367,7 @@ impl Machine for Primary {
             }
             PrimaryInput::BacklogDropped => {
                 if let Some(mirror) = &mut self.mirror {
-                    mirror.is_broken = true;
+                    mirror.has_overflowed = true;
                 }
             }
             PrimaryInput::HandOver => self.hand_over(out),

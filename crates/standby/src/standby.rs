@@ -93,11 +93,11 @@ impl Standby {
         else {
             return;
         };
-        let epoch = Epoch(copy.epoch.0.saturating_add(1));
+        let next_epoch = Epoch(copy.epoch.0.saturating_add(1));
         // If the record names this directory, this process is a restarted primary and may resume.
         // But if the record has a higher epoch than we would start with, the directory was rolled
         // back to an older state and must not be used.
-        let is_restarted_primary = record.copy == copy.id && record.epoch <= epoch;
+        let is_restarted_primary = record.copy == copy.id && record.epoch <= next_epoch;
         let is_in_sync = copy.mirror.is_some() && record.standby == copy.mirror;
         if record.process == self.process {
             self.next_call = NextCall::Pending;
@@ -105,7 +105,7 @@ impl Standby {
         } else if is_restarted_primary || is_in_sync && wants_take_over {
             let record = PrimaryRecord {
                 project: self.project.clone(),
-                epoch,
+                epoch: next_epoch,
                 copy: copy.id,
                 process: self.process,
                 standby: None,

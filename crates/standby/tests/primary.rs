@@ -17,31 +17,31 @@ use muster_standby::{
 
 #[test]
 fn only_a_take_over_replaces_a_record_with_a_standby() {
-    let found = |epoch, copy, standby: Option<u64>| PrimaryRecord {
+    let other_record = |epoch, copy, standby: Option<u64>| PrimaryRecord {
         epoch: Epoch(epoch),
         copy: CopyId(copy),
         process: 2,
         standby: standby.map(MirrorId),
         ..own_record()
     };
-    // Our process has epoch 5 and state directory (`copy`) 1. The arguments of `found` are another
+    // Our process has epoch 5 and state directory (`copy`) 1. The arguments of `other_record` are another
     // process's epoch, state directory and standby.
-    for (found, may_start, may_take_over) in [
-        (found(4, 2, None), true, true),
-        (found(4, 2, Some(9)), false, true),
-        (found(5, 1, None), true, true),
-        (found(5, 2, None), false, false),
-        (found(6, 1, None), false, false),
+    for (other_record, may_start, may_take_over) in [
+        (other_record(4, 2, None), true, true),
+        (other_record(4, 2, Some(9)), false, true),
+        (other_record(5, 1, None), true, true),
+        (other_record(5, 2, None), false, false),
+        (other_record(6, 1, None), false, false),
     ] {
         let allowed = [false, true].map(|takes_over| {
             PrimaryConfig {
                 own: own_record(),
                 takes_over,
             }
-            .may_replace(&found)
+            .may_replace(&other_record)
         });
 
-        assert_eq!(allowed, [may_start, may_take_over], "{found:?}");
+        assert_eq!(allowed, [may_start, may_take_over], "{other_record:?}");
     }
 }
 

@@ -99,7 +99,7 @@ pub struct ContentStore {
     /// The digests for which an [`Upload`] is open.
     uploads: Mutex<BTreeSet<Digest>>,
     /// Whether the file that reserves disk space for the journal exists.
-    has_reserve: Mutex<bool>,
+    has_journal_reserve: Mutex<bool>,
     full_disk: FullDiskTime,
     corrupt_found: AtomicU64,
     /// Disk space reserved for incoming files.
@@ -132,7 +132,7 @@ impl ContentStore {
             separate_files: Mutex::default(),
             slot_files: Mutex::default(),
             uploads: Mutex::default(),
-            has_reserve: Mutex::new(false),
+            has_journal_reserve: Mutex::new(false),
             full_disk: FullDiskTime::open(dir)?,
             corrupt_found: AtomicU64::new(0),
             reserved_bytes: Arc::default(),
@@ -426,7 +426,7 @@ impl ContentStore {
         }
         let size = source.stamp.size;
         TempFile::from_moved(source.file, temp).publish(self, tree_hash.digest, FileUse::Data)?;
-        self.store_pairs(tree_hash);
+        self.store_hash_tree(tree_hash);
         Ok((tree_hash.digest, size))
     }
 
@@ -495,8 +495,8 @@ fn object_path(root: &Path, usage: FileUse, digest: Digest) -> PathBuf {
 /// Removes a file from the store without following symbolic links in the store's directories. A
 /// missing file is not an error.
 fn remove(path: &Path) -> io::Result<Removed> {
-    let [top, dir, name] = split_path(path)?;
-    match DirFd::open(top.as_ref()).and_then(|top| top.open_dir(dir)) {
+    let [grandparent, dir, name] = split_path(path)?;
+    match DirFd::open(grandparent.as_ref()).and_then(|grandparent| grandparent.open_dir(dir)) {
         Ok(dir) => dir.remove(&name.to_string_lossy()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Removed::Nothing),
         Err(error) => Err(error),

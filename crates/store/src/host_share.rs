@@ -28,7 +28,7 @@ use crate::dirfd::DirFd;
 pub struct HostShare {
     dir: PathBuf,
     /// A symbolic link in `dir` that points to the store.
-    entry: PathBuf,
+    registration: PathBuf,
     owner: StoreOwner,
     /// The device number of the store's file system. It is a `PathBuf` because other processes read
     /// it as the target of a symbolic link; see `device_marker_path`.
@@ -53,7 +53,7 @@ impl StoreOwner {
     const ALL: [Self; 3] = [Self::Master, Self::Foreman, Self::Worker];
 
     /// The prefix of the names of this role's registrations.
-    fn entry_prefix(self) -> &'static str {
+    fn registration_prefix(self) -> &'static str {
         match self {
             Self::Master => "originals-",
             Self::Foreman => "deliveries-",
@@ -65,7 +65,7 @@ impl StoreOwner {
     /// registration.
     fn from_entry(entry: &str) -> Option<Self> {
         let mut owners = Self::ALL.into_iter();
-        owners.find(|owner| entry.starts_with(owner.entry_prefix()))
+        owners.find(|owner| entry.starts_with(owner.registration_prefix()))
     }
 
     /// Returns which files this role may hard-link from the store of `other`, if the stores are not
@@ -124,7 +124,7 @@ impl HostShare {
     ) -> io::Result<Self> {
         DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
         check_private(dir)?;
-        let entry = dir.join(format!("{}{name}", owner.entry_prefix()));
+        let entry = dir.join(format!("{}{name}", owner.registration_prefix()));
         let target = fs::canonicalize(store.root())?;
         match fs::remove_file(&entry) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -142,7 +142,7 @@ impl HostShare {
         Ok(Self {
             is_temporary: dir.join(TEMPORARY_MARK).exists(),
             dir: dir.to_owned(),
-            entry,
+            registration: entry,
             device,
             owner,
         })
@@ -179,7 +179,7 @@ impl HostShare {
     /// to others.
     pub fn open_master_store(dir: &Path, name: &str) -> Result<ContentStore, ContentError> {
         check_private(dir)?;
-        let prefix = StoreOwner::Master.entry_prefix();
+        let prefix = StoreOwner::Master.registration_prefix();
         let store = fs::canonicalize(dir.join(format!("{prefix}{name}")))?;
         ContentStore::open(&store)
     }
@@ -233,7 +233,9 @@ impl HostShare {
     /// Local disk errors are ignored here, because they recur when the file is fetched another way.
     pub fn copy_from(&self, name: &str, store: &ContentStore, wanted: HashTree) -> bool {
         StoreOwner::ALL.into_iter().any(|other| {
-            let entry = self.dir.join(format!("{}{name}", other.entry_prefix()));
+            let entry = self
+                .dir
+                .join(format!("{}{name}", other.registration_prefix()));
             let policy = self.link_policy(other);
             !self.is_on_other_server(&entry)
                 && store.copy_from(&entry, wanted, policy, &|| ()).is_ok()
@@ -262,7 +264,9 @@ impl HostShare {
             let other = StoreOwner::from_entry(&name.unwrap_or_default().to_string_lossy());
             let is_searched = |other: &StoreOwner| {
                 let has_wanted_role = !scope.only_workers || *other == StoreOwner::Worker;
-                has_wanted_role && name != self.entry.file_name() && !self.is_on_other_server(&path)
+                has_wanted_role
+                    && name != self.registration.file_name()
+                    && !self.is_on_other_server(&path)
             };
             let Some(other) = other.filter(is_searched) else {
                 continue;
@@ -308,8 +312,8 @@ fn check_private(dir: &Path) -> io::Result<()> {
 impl Drop for HostShare {
     fn drop(&mut self) {
         // Ignore errors, because searches remove stale entries too.
-        let _ = fs::remove_file(&self.entry);
-        let _ = fs::remove_file(device_marker_path(&self.entry));
+        let _ = fs::remove_file(&self.registration);
+        let _ = fs::remove_file(device_marker_path(&self.registration));
         // Remove the directory if this was the last registration.
         let _ = fs::remove_dir(&self.dir);
     }

@@ -72,7 +72,7 @@ pub struct Journal {
     /// Encoded records that have not been committed yet.
     batch: Vec<u8>,
     /// The number that the next appended record gets.
-    next: Lsn,
+    next_lsn: Lsn,
     /// The number of the last committed record.
     durable: Lsn,
     /// The total size of the frames in the current generation.
@@ -121,7 +121,7 @@ impl Journal {
             header: replay.segment.header,
             writer: Some(writer),
             batch: Vec::new(),
-            next: replay.next_lsn,
+            next_lsn: replay.next_lsn,
             durable: last,
             bytes,
             appended_during_compaction: None,
@@ -141,7 +141,7 @@ impl Journal {
     /// # Panics
     /// If the payload is longer than [`RECORD_BYTES_MAX`].
     pub fn append(&mut self, payload: &[u8]) -> Lsn {
-        let lsn = self.next;
+        let lsn = self.next_lsn;
         if let Some(appended) = &mut self.appended_during_compaction {
             appended.push(payload.to_vec());
         }
@@ -152,7 +152,7 @@ impl Journal {
             self.durable,
             payload,
         );
-        self.next.0 += 1;
+        self.next_lsn.0 += 1;
         lsn
     }
 
@@ -187,7 +187,7 @@ impl Journal {
         self.batch.clear();
         self.batch.shrink_to(BATCH_BYTES_KEPT);
         self.bytes += bytes;
-        self.durable = Lsn(self.next.0 - 1);
+        self.durable = Lsn(self.next_lsn.0 - 1);
         Ok(self.durable)
     }
 

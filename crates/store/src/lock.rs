@@ -212,7 +212,7 @@ pub(crate) fn is_locking_unsupported(errno: Errno) -> bool {
 /// Identifies one boot of a host.
 struct HostId {
     name: String,
-    boot: String,
+    boot_id: String,
 }
 
 impl HostId {
@@ -221,7 +221,7 @@ impl HostId {
         let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id");
         HostId {
             name: name.nodename().to_string_lossy().into_owned(),
-            boot: boot.unwrap_or_default().trim().to_owned(),
+            boot_id: boot.unwrap_or_default().trim().to_owned(),
         }
     }
 }
@@ -244,7 +244,7 @@ impl RecordedHolder {
         let host = lines.next().zip(lines.next());
         let host = host.map(|(name, boot)| HostId {
             name: name.to_owned(),
-            boot: boot.to_owned(),
+            boot_id: boot.to_owned(),
         });
         Some(RecordedHolder { pid, host })
     }
@@ -254,7 +254,7 @@ impl RecordedHolder {
         file.set_len(0)?;
         file.rewind()?;
         let pid = std::process::id();
-        let text = format!("{pid}\n{}\n{}\n", this_host.name, this_host.boot);
+        let text = format!("{pid}\n{}\n{}\n", this_host.name, this_host.boot_id);
         file.write_all(text.as_bytes()).map(|()| text)
     }
 
@@ -264,7 +264,7 @@ impl RecordedHolder {
         match &self.host {
             Some(host) if host.name != this_host.name => is_recent(file),
             // The host has rebooted since the file was written.
-            Some(host) if host.boot != this_host.boot => false,
+            Some(host) if host.boot_id != this_host.boot_id => false,
             Some(_) | None => {
                 // The holder ran on this host. If our `flock` succeeded, the holder must be gone,
                 // because it would still have the lock. Without `flock`, check whether its PID
@@ -414,7 +414,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let this_host = HostId::current();
         let restarted = format!("1\n{}\nan-earlier-boot\n", this_host.name);
-        let killed = format!("1\n{}\n{}\n", this_host.name, this_host.boot);
+        let killed = format!("1\n{}\n{}\n", this_host.name, this_host.boot_id);
         for text in ["1\n", "", "no number", &restarted, &killed] {
             write_leftover_lock(dir.path(), text, Duration::ZERO);
             DirLock::acquire(dir.path()).unwrap();
@@ -426,7 +426,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let this_host = HostId::current();
         // Record PID 1, which is always alive.
-        let text = format!("1\n{}\n{}\n", this_host.name, this_host.boot);
+        let text = format!("1\n{}\n{}\n", this_host.name, this_host.boot_id);
         write_leftover_lock(dir.path(), &text, Duration::ZERO);
         let mut file = File::open(dir.path().join(LOCK_FILE)).unwrap();
         let recorded = RecordedHolder::read(&mut file).unwrap();

@@ -49,7 +49,7 @@ pub trait Draft {
 /// Flushes the drafts and renames them to their final names, in order. Returns one result per
 /// draft. The files are synced concurrently.
 pub fn publish(drafts: &[impl Draft + Sync], durability: Durability) -> Vec<io::Result<()>> {
-    let flush_once = |draft: &dyn Draft| {
+    let flush_if_needed = |draft: &dyn Draft| {
         if draft.is_flushed() {
             Ok(())
         } else {
@@ -59,21 +59,21 @@ pub fn publish(drafts: &[impl Draft + Sync], durability: Durability) -> Vec<io::
     if durability == Durability::Unsynced {
         return drafts
             .iter()
-            .map(|draft| flush_once(draft).and_then(|()| draft.rename()))
+            .map(|draft| flush_if_needed(draft).and_then(|()| draft.rename()))
             .collect();
     }
     // Start writeback for all files first, so that each sync has little left to wait for.
     drafts
         .iter()
         .for_each(|draft| disk::start_writeback(draft.file()));
-    let flushed = in_parallel(drafts, |draft| flush_once(draft));
+    let flushed = in_parallel(drafts, |draft| flush_if_needed(draft));
     let rename =
         |(draft, flushed): (_, io::Result<()>)| flushed.and_then(|()| Draft::rename(draft));
     let renamed: Vec<_> = drafts.iter().zip(flushed).map(rename).collect();
     // Sync each directory once. The map holds the result for each (device, inode).
-    let mut directories = BTreeMap::new();
+    let mut sync_results = BTreeMap::new();
     let mut sync_once = |dir: &File| {
-        let sync_result = directories.entry(device_and_inode(dir)?);
+        let sync_result = sync_results.entry(device_and_inode(dir)?);
         (*sync_result.or_insert_with(|| sync(dir).map_err(|error| error.kind())))
             .map_err(io::Error::from)
     };

@@ -8,7 +8,7 @@ use std::os::unix::fs::FileExt;
 #[derive(Debug)]
 pub struct SparseWriter {
     file: File,
-    bytes: u64,
+    bytes_written: u64,
     /// Whether the last bytes were skipped, so that `finish` must extend the file.
     ends_in_hole: bool,
 }
@@ -18,7 +18,7 @@ impl SparseWriter {
     pub fn new(file: File) -> Self {
         Self {
             file,
-            bytes: 0,
+            bytes_written: 0,
             ends_in_hole: false,
         }
     }
@@ -29,7 +29,7 @@ impl SparseWriter {
     /// Fails if the file cannot be written.
     pub fn finish(self) -> io::Result<File> {
         if self.ends_in_hole {
-            self.file.set_len(self.bytes)?;
+            self.file.set_len(self.bytes_written)?;
         }
         Ok(self.file)
     }
@@ -38,8 +38,8 @@ impl SparseWriter {
 impl Write for SparseWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if !bytes.is_empty() {
-            self.ends_in_hole = write_sparse_at(&self.file, bytes, self.bytes)?;
-            self.bytes += bytes.len() as u64;
+            self.ends_in_hole = write_sparse_at(&self.file, bytes, self.bytes_written)?;
+            self.bytes_written += bytes.len() as u64;
         }
         Ok(bytes.len())
     }

@@ -23,13 +23,13 @@ pub fn assert_golden(path: &Path, actual: &str, advice: &str) {
     assert_eq!(actual, expected, "{path} differs: {advice}");
 }
 
-/// Compares `bytes` with `tests/golden/NAME.hex` in the crate at `directory`.
+/// Compares `bytes` with `tests/golden/NAME.hex` in the crate at `crate_dir`.
 ///
 /// # Panics
 /// Panics if the bytes differ from the file, or the file is missing.
-pub fn assert_golden_bytes(directory: &str, name: &str, bytes: &[u8]) {
+pub fn assert_golden_bytes(crate_dir: &str, name: &str, bytes: &[u8]) {
     let digits: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-    let path = Path::new(directory).join(format!("tests/golden/{name}.hex"));
+    let path = Path::new(crate_dir).join(format!("tests/golden/{name}.hex"));
     let advice = "journals of released versions hold these bytes. Give the record the next schema, keep reading this one, \
                   and commit the new bytes beside it";
     assert_golden(&path, &(digits + "\n"), advice);
@@ -54,7 +54,7 @@ pub fn encode(record: &impl Record) -> Vec<u8> {
 }
 
 /// Checks that each record encodes to the bytes in its golden file, and decodes back. Also checks
-/// that decoding rejects missing bytes, extra bytes and an unknown schema. `newest` is the highest
+/// that decoding rejects missing bytes, extra bytes and an unknown schema. `newest_schema` is the highest
 /// schema number that the record type supports.
 ///
 /// A schema is a version of a record's encoding, and each name ends in a schema number. For
@@ -63,7 +63,7 @@ pub fn encode(record: &impl Record) -> Vec<u8> {
 ///
 /// # Panics
 /// Panics if any record fails a check.
-pub fn assert_records<R>(directory: &str, records: Vec<(&str, R)>, newest: u8)
+pub fn assert_records<R>(crate_dir: &str, records: Vec<(&str, R)>, newest_schema: u8)
 where
     R: Record + Debug + PartialEq,
 {
@@ -71,12 +71,12 @@ where
         // An encoded record starts with its kind (byte 0) and its schema number (byte 1).
         let bytes = encode(&record);
         if name.ends_with(&format!(".{}", bytes[1])) {
-            assert_golden_bytes(directory, name, &bytes);
+            assert_golden_bytes(crate_dir, name, &bytes);
         } else {
             let old_bytes =
-                read_hex(&Path::new(directory).join(format!("tests/golden/{name}.hex")));
+                read_hex(&Path::new(crate_dir).join(format!("tests/golden/{name}.hex")));
             assert_eq!(R::decode(&old_bytes).as_ref(), Ok(&record), "{name}");
-            assert_golden_bytes(directory, &format!("{name}-as-{}", bytes[1]), &bytes);
+            assert_golden_bytes(crate_dir, &format!("{name}-as-{}", bytes[1]), &bytes);
         }
         assert_eq!(R::decode(&bytes), Ok(record), "{name}");
         let truncated = (0..bytes.len()).map(|length| bytes[..length].to_vec());
@@ -90,7 +90,7 @@ where
                 "{name}, {length} bytes"
             );
         }
-        let (kind, schema) = (bytes[0], newest + 1);
+        let (kind, schema) = (bytes[0], newest_schema + 1);
         let newer = [&[kind, schema], &bytes[2..]].concat();
         let expected_error = Err(InvalidRecord::Newer { kind, schema });
         assert_eq!(R::decode(&newer), expected_error, "{name}");

@@ -32,7 +32,7 @@ pub use crate::skips::{require_program, require_root, require_unprivileged, skip
 #[derive(Debug)]
 pub struct ProtectedTree {
     root: PathBuf,
-    before: BTreeMap<PathBuf, EntryState>,
+    initial_states: BTreeMap<PathBuf, EntryState>,
 }
 
 /// The state of one file or directory.
@@ -124,10 +124,10 @@ impl ProtectedTree {
         );
         let mut protected = Self {
             root: root.to_owned(),
-            before: BTreeMap::new(),
+            initial_states: BTreeMap::new(),
         };
         protected.backdate();
-        protected.before = protected.snapshot();
+        protected.initial_states = protected.snapshot();
         protected
     }
 
@@ -142,7 +142,7 @@ impl ProtectedTree {
     /// Panics if the tree has changed. The message names the change and the `case`.
     pub fn assert_untouched(&self, case: &str) {
         let current = self.snapshot();
-        for (path, initial_state) in &self.before {
+        for (path, initial_state) in &self.initial_states {
             assert_eq!(
                 current.get(path),
                 Some(initial_state),
@@ -152,7 +152,7 @@ impl ProtectedTree {
         }
         let new: Vec<_> = current
             .keys()
-            .filter(|path| !self.before.contains_key(*path))
+            .filter(|path| !self.initial_states.contains_key(*path))
             .collect();
         assert!(new.is_empty(), "{case}: the protected tree has {new:?}");
     }

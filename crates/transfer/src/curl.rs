@@ -26,14 +26,18 @@ impl Curl {
     }
 
     /// Downloads a URL supplied by another user, starting at byte `from`. The file may be at most
-    /// `bytes` long. `curl` ignores the local user's configuration, which may hold secrets, and
+    /// `bytes_max` long. `curl` ignores the local user's configuration, which may hold secrets, and
     /// follows redirects only to HTTP and HTTPS.
     ///
     /// # Errors
     /// See [`for_user`](Self::for_user).
-    pub fn restricted(url: &SourceUrl, from: u64, bytes: u64) -> io::Result<(Curl, ChildStdout)> {
+    pub fn restricted(
+        url: &SourceUrl,
+        from: u64,
+        bytes_max: u64,
+    ) -> io::Result<(Curl, ChildStdout)> {
         let options = format!(
-            "proto = \"=http,https\"\nproto-redir = \"=http,https\"\nmax-filesize = {bytes}\ncontinue-at = {from}"
+            "proto = \"=http,https\"\nproto-redir = \"=http,https\"\nmax-filesize = {bytes_max}\ncontinue-at = {from}"
         );
         // `--disable` makes `curl` ignore `~/.curlrc`, but only as the first argument.
         let arguments = ["--disable", "--config", "-"];

@@ -144,12 +144,12 @@ pub async fn receive(
     while bytes_left > 0 || !chunk.is_empty() {
         let (next_bytes, unlimited) = (bytes_left.min(CHUNK_BYTES as u64), RateLimiter::default());
         // Write the previous chunk to disk while reading the next chunk.
-        let (written, next) = tokio::join!(
+        let (written, next_chunk) = tokio::join!(
             file.write(chunk),
             stream::read_small(stream, next_bytes, &unlimited)
         );
         written.map_err(|_| ReceiveError::Disk)?;
-        (bytes_left, chunk) = (bytes_left - next_bytes, next?);
+        (bytes_left, chunk) = (bytes_left - next_bytes, next_chunk?);
     }
     Ok(())
 }
@@ -204,7 +204,7 @@ impl SmallFileFetch<'_> {
             let permit = self
                 .store
                 .threads()
-                .pack_bytes
+                .small_file_memory
                 .acquire_many(bytes as u32)
                 .await;
             let result = match &pushes {
@@ -247,11 +247,12 @@ impl SmallFileFetch<'_> {
             () = pushes.wait_for_files(&digests) => missing.iter().map(|index| (*index, 0)).collect(),
             pushed = self.request_files(link, missing) => pushed?,
         };
-        let (mut not_received, mut is_pushing) = (Vec::new(), true);
+        let (mut not_received, mut are_pushes_arriving) = (Vec::new(), true);
         for (index, push_number) in pushed {
             // After one push has stalled, stop waiting for the others. The files are requested
             // again below, which reports the error.
-            is_pushing = is_pushing && pushes.wait_for_push(push_number).await.is_ok();
+            are_pushes_arriving =
+                are_pushes_arriving && pushes.wait_for_push(push_number).await.is_ok();
             match pushes.take(self.wanted[index].digest) {
                 Some(contents) => self.add_to_pack(index, contents).await,
                 None => not_received.push(index),

@@ -24,7 +24,7 @@ pub struct FetchQueue {
     /// All digests that are being fetched, including fetches on links that have closed.
     in_progress: BTreeMap<Digest, InProgress>,
     /// Files to remove from the store, until `take_forgotten` collects them.
-    to_remove: BTreeSet<Digest>,
+    forgotten: BTreeSet<Digest>,
     /// Links that may have fetches to start.
     dirty_links: BTreeSet<LinkId>,
 }
@@ -45,7 +45,7 @@ struct SizeClass {
     waiting: BTreeMap<(Reverse<Urgency>, u64), FileRef>,
     last_sequence: u64,
     /// The urgency of each open stream. Each stream carries one batch.
-    streams: Vec<Urgency>,
+    stream_urgencies: Vec<Urgency>,
     /// The link's flow-control window when the last batch finished. A larger window allows more
     /// streams.
     window_bytes: u64,
@@ -78,7 +78,7 @@ impl FetchQueue {
         let in_progress = self.in_progress.entry(wanted.digest).or_default();
         in_progress.count += 1;
         in_progress.forget = false;
-        self.to_remove.remove(&wanted.digest);
+        self.forgotten.remove(&wanted.digest);
         let queue = self.queues.entry(link).or_default();
         *queue.pending_results.entry(wanted.digest).or_default() += 1;
         queue
@@ -104,14 +104,14 @@ impl FetchQueue {
         match self.in_progress.get_mut(&digest) {
             Some(in_progress) => in_progress.forget = true,
             None => {
-                self.to_remove.insert(digest);
+                self.forgotten.insert(digest);
             }
         }
     }
 
     /// Cancels the removal of a file that is needed again.
     pub fn cancel_forget(&mut self, digest: Digest) {
-        self.to_remove.remove(&digest);
+        self.forgotten.remove(&digest);
         if let Some(in_progress) = self.in_progress.get_mut(&digest) {
             in_progress.forget = false;
         }
@@ -205,17 +205,17 @@ impl FetchQueue {
 
     /// Takes the digests of the files to remove.
     pub fn take_forgotten(&mut self) -> Vec<Digest> {
-        std::mem::take(&mut self.to_remove).into_iter().collect()
+        std::mem::take(&mut self.forgotten).into_iter().collect()
     }
 
     /// Requeues files that could not be removed yet.
     pub fn restore_forgotten(&mut self, digests: Vec<Digest>) {
-        self.to_remove.extend(digests);
+        self.forgotten.extend(digests);
     }
 
     /// Returns whether any files are waiting to be removed.
     pub fn has_forgotten(&self) -> bool {
-        !self.to_remove.is_empty()
+        !self.forgotten.is_empty()
     }
 
     fn end_fetch(&mut self, digest: Digest) {
@@ -225,7 +225,7 @@ impl FetchQueue {
         in_progress.count -= 1;
         if in_progress.count == 0 {
             if in_progress.forget {
-                self.to_remove.insert(digest);
+                self.forgotten.insert(digest);
             }
             self.in_progress.remove(&digest);
         }
@@ -289,7 +289,8 @@ impl SizeClass {
     /// transfers.
     fn is_postponed(&self) -> bool {
         let is_urgent = |other: &Urgency| *other > Urgency::Background;
-        self.next_urgency() == Some(Urgency::Background) && self.streams.iter().any(is_urgent)
+        self.next_urgency() == Some(Urgency::Background)
+            && self.stream_urgencies.iter().any(is_urgent)
     }
 
     /// Dequeues the files for one stream, unless too many streams are open.
@@ -299,15 +300,18 @@ impl SizeClass {
     /// still start while background fetches use all four regular streams.
     fn take_batch(&mut self) -> Option<(Vec<FileRef>, Urgency)> {
         let urgency = self.next_urgency()?;
-        let competing = self.streams.iter().filter(|other| **other >= urgency);
-        let streams_max =
-            ((self.window_bytes / SEGMENT_BYTES) as usize).clamp(STREAMS_MAX, WIDE_STREAMS_MAX);
+        let competing = self
+            .stream_urgencies
+            .iter()
+            .filter(|other| **other >= urgency);
+        let streams_max = ((self.window_bytes / SEGMENT_BYTES) as usize)
+            .clamp(STREAMS_MAX, LARGE_WINDOW_STREAMS_MAX);
         if competing.count() >= streams_max
-            || self.streams.len() >= streams_max + URGENT_STREAMS_MAX
+            || self.stream_urgencies.len() >= streams_max + URGENT_STREAMS_MAX
         {
             return None;
         }
-        self.streams.push(urgency);
+        self.stream_urgencies.push(urgency);
         let (mut batch, mut bytes) = (Vec::new(), 0_u64);
         while let Some(next) = self.waiting.first_entry() {
             let is_first = batch.is_empty();
@@ -323,8 +327,12 @@ impl SizeClass {
 
     /// Removes a stream that has ended.
     fn remove_stream(&mut self, urgency: Urgency) {
-        if let Some(index) = self.streams.iter().position(|other| *other == urgency) {
-            self.streams.swap_remove(index);
+        if let Some(index) = self
+            .stream_urgencies
+            .iter()
+            .position(|other| *other == urgency)
+        {
+            self.stream_urgencies.swap_remove(index);
         }
     }
 }
@@ -334,7 +342,7 @@ impl SizeClass {
 const STREAMS_MAX: usize = 4;
 /// The maximum number of concurrent batches on a link with a large window. It is limited because
 /// each large file needs two file descriptors.
-const WIDE_STREAMS_MAX: usize = 48;
+const LARGE_WINDOW_STREAMS_MAX: usize = 48;
 /// Extra streams for files that are more urgent than some transfers in progress.
 const URGENT_STREAMS_MAX: usize = 2;
 

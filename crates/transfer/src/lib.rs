@@ -68,15 +68,15 @@ pub struct ConnectionPool {
 #[derive(Debug, Default)]
 struct PoolState {
     /// Each peer's connection, with the connection's sequence number.
-    by_peer: BTreeMap<Peer, (u64, Link)>,
+    links: BTreeMap<Peer, (u64, Link)>,
     /// For each connected master or foreman, the record of pushes: small files that one side sends
     /// before the other requests them.
     pushes: BTreeMap<Peer, Arc<Pushes>>,
     /// The sequence number of the newest connection. These numbers distinguish successive
     /// connections to the same peer.
-    last_number: u64,
+    last_connection_number: u64,
     /// Decides which other workers each worker fetches large files from.
-    trees: BroadcastTrees,
+    broadcast_trees: BroadcastTrees,
 }
 
 /// Keeps a connection in the pool. Dropping the guard removes the connection, unless a newer
@@ -91,9 +91,9 @@ pub struct PoolGuard {
 impl Drop for PoolGuard {
     fn drop(&mut self) {
         self.pool.with_state(|state| {
-            let connection = state.by_peer.get(&self.peer);
+            let connection = state.links.get(&self.peer);
             if connection.is_some_and(|(number, _)| *number == self.number) {
-                state.by_peer.remove(&self.peer);
+                state.links.remove(&self.peer);
                 state.pushes.remove(&self.peer);
             }
         });
@@ -106,12 +106,12 @@ impl ConnectionPool {
     pub fn insert(self: &Arc<Self>, link: Link) -> PoolGuard {
         let peer = link.peer().clone();
         let (number, older) = self.with_state(|state| {
-            state.last_number += 1;
-            let number = state.last_number;
+            state.last_connection_number += 1;
+            let number = state.last_connection_number;
             if matches!(peer.role, Role::Master | Role::Foreman) {
                 state.pushes.insert(peer.clone(), Arc::default());
             }
-            (number, state.by_peer.insert(peer.clone(), (number, link)))
+            (number, state.links.insert(peer.clone(), (number, link)))
         });
         if let Some((_, older)) = older {
             older.close(CloseCode::Superseded);
@@ -163,7 +163,7 @@ impl ConnectionPool {
     fn site_peers(&self, link: &Link, digest: Digest, port: u16) -> Vec<SitePeer> {
         let address = SocketAddr::new(link.remote_address().ip(), port);
         self.with_state(|state| {
-            let connections = &state.by_peer;
+            let connections = &state.links;
             let is_connected = |peer: &SitePeer| {
                 let peer = Peer {
                     name: peer.name.clone(),
@@ -173,20 +173,22 @@ impl ConnectionPool {
                     .get(&peer)
                     .is_some_and(|(_, connection)| !connection.is_closed())
             };
-            state.trees.join(digest, link.peer(), address, is_connected)
+            state
+                .broadcast_trees
+                .join(digest, link.peer(), address, is_connected)
         })
     }
 
     /// Closes all connections.
     pub fn close(&self, code: CloseCode) {
-        let connections = self.with_state(|state| std::mem::take(&mut state.by_peer));
+        let connections = self.with_state(|state| std::mem::take(&mut state.links));
         for (_, link) in connections.into_values() {
             link.close(code);
         }
     }
 
     fn get(&self, peer: &Peer) -> Option<Link> {
-        let link = self.with_state(|state| state.by_peer.get(peer).map(|(_, link)| link.clone()));
+        let link = self.with_state(|state| state.links.get(peer).map(|(_, link)| link.clone()));
         link.filter(|link| !link.is_closed())
     }
 

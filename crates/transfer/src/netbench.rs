@@ -102,10 +102,10 @@ pub fn measure_host_share(dir: &Path, lengths: &[u64]) -> Result<Measurement, Be
         target,
         wanted,
     } = TestFiles::create(dir, lengths)?;
-    let host = dir.join("host");
+    let share_dir = dir.join("host");
     let [master, worker] = [Role::Master, Role::Worker].map(|role| entry_name(&peer(role)));
-    let _registration = HostShare::register(&host, &source, &master, StoreOwner::Master)?;
-    let host_share = HostShare::register(&host, &target, &worker, StoreOwner::Worker)?;
+    let _registration = HostShare::register(&share_dir, &source, &master, StoreOwner::Master)?;
+    let host_share = HostShare::register(&share_dir, &target, &worker, StoreOwner::Worker)?;
     let receiver_store = StoreHandle::start(target)?.with_host_share(Some(host_share), true);
     transfer(None, StoreHandle::start(source)?, receiver_store, &wanted)
 }
@@ -285,14 +285,14 @@ fn measure_between<F: Future<Output = ()> + Send + 'static>(
     let authority = Authority::ephemeral()?;
     let master = issue(&authority, Role::Master)?;
     let worker = issue(&authority, Role::Worker)?;
-    let (sender, receiver) = mpsc::sync_channel(1);
+    let (address_sender, address_receiver) = mpsc::sync_channel(1);
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
     let server = thread::spawn(move || -> Result<(), BenchError> {
         Runtime::new()?.block_on(async {
             let listen_address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
             let mut listener = listen(listen_address, &master, &[Role::Worker])?;
             // Ignore errors, because the client side may have failed to start.
-            sender.send(listener.local_address()).ok();
+            address_sender.send(listener.local_address()).ok();
             let mut server_tasks = Tasks::new();
             let accept = async {
                 while let Some(link) = listener.accept().await {
@@ -306,7 +306,7 @@ fn measure_between<F: Future<Output = ()> + Send + 'static>(
             Ok(())
         })
     });
-    let Ok(address) = receiver.recv() else {
+    let Ok(address) = address_receiver.recv() else {
         let server_result = server.join().unwrap_or(Ok(()));
         server_result?;
         return Err(io::Error::from(io::ErrorKind::BrokenPipe).into());

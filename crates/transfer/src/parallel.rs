@@ -52,7 +52,7 @@ pub async fn accept(link: Link, connections: &ConnectionPool, store: StoreHandle
 /// Adds connections as the transfer rate grows. Once the transfers have ended, closes the added
 /// connections and returns.
 async fn scale_connections(link: &Link, credentials: &Credentials, store: &StoreHandle) {
-    let (mut server_tasks, mut dialled, mut last_used) = (Tasks::new(), 0, Instant::now());
+    let (mut server_tasks, mut dial_count, mut last_used) = (Tasks::new(), 0, Instant::now());
     loop {
         let target_count = connections_for(measure_rate(link).await).min(transfer_threads());
         if link
@@ -62,12 +62,12 @@ async fn scale_connections(link: &Link, credentials: &Credentials, store: &Store
             .any(|connection| connection.window().is_used())
         {
             last_used = Instant::now();
-        } else if dialled == 0 || last_used.elapsed() > IDLE_TIME {
+        } else if dial_count == 0 || last_used.elapsed() > IDLE_TIME {
             return;
         }
-        if dialled < target_count {
+        if dial_count < target_count {
             // Count failed attempts too, so that they are not retried until the next transfer.
-            dialled += 1;
+            dial_count += 1;
             match dial_parallel(link.remote_address(), credentials, link.peer().role).await {
                 Ok(added) if added.peer() == link.peer() => {
                     let (primary, store) = (link.clone(), store.clone());
@@ -182,7 +182,7 @@ mod tests {
             Arc::<ConnectionPool>::default(),
             Tasks::new(),
         );
-        let dialled = dial(address, &foreman, LinkKind::Bulk, &[Role::Master])
+        let dial_count = dial(address, &foreman, LinkKind::Bulk, &[Role::Master])
             .await
             .unwrap();
         let accepted = listener.accept().await.unwrap();
@@ -191,7 +191,7 @@ mod tests {
             let added = dial_parallel(address, &foreman, Role::Master)
                 .await
                 .unwrap();
-            let (primary, source) = (dialled.clone(), source.clone());
+            let (primary, source) = (dial_count.clone(), source.clone());
             tasks.spawn("test", async move {
                 serve_parallel(&primary, added, source).await
             });
@@ -221,7 +221,7 @@ mod tests {
                 .iter()
                 .all(|link| link.statistics().received_bytes > 2 << 20 && !link.window().is_used())
         );
-        dialled.close(CloseCode::Done);
+        dial_count.close(CloseCode::Done);
         for link in links {
             link.closed().await;
         }

@@ -39,8 +39,8 @@ pub struct Pushes {
 struct Outgoing {
     /// Files that the peer is known to have or to be receiving, which are therefore not pushed
     /// again. The value is the push number if the file was pushed and has not been requested yet.
-    known: BTreeMap<Digest, Option<u64>>,
-    known_by_age: VecDeque<Digest>,
+    peer_files: BTreeMap<Digest, Option<u64>>,
+    peer_files_by_age: VecDeque<Digest>,
     queue: VecDeque<FileRef>,
     queued_bytes: u64,
     last_push_number: u64,
@@ -70,11 +70,11 @@ impl Pushes {
             if outgoing.is_closed || outgoing.queued_bytes >= PACK_BYTES {
                 break;
             }
-            if !outgoing.known.contains_key(&file.digest) {
+            if !outgoing.peer_files.contains_key(&file.digest) {
                 outgoing.last_push_number += 1;
                 let number = Some(outgoing.last_push_number);
                 outgoing.remember(file.digest, number);
-                outgoing.queued_bytes += file.bytes + ENTRY_BYTES;
+                outgoing.queued_bytes += file.bytes + FILE_OVERHEAD_BYTES;
                 outgoing.queue.push_back(file);
                 self.queued.notify_one();
             }
@@ -114,7 +114,7 @@ impl Pushes {
     ) -> Result<std::convert::Infallible, TransferError> {
         stream::write(sending, &BulkRequest::Push.encode()).await?;
         loop {
-            let digests = lock(&self.outgoing).take_pack();
+            let digests = lock(&self.outgoing).take_batch();
             if digests.is_empty() {
                 self.queued.notified().await;
                 continue;
@@ -209,25 +209,25 @@ impl Pushes {
 impl Outgoing {
     /// Records that a file is transferred on this connection. Returns its previous push number.
     fn remember(&mut self, digest: Digest, number: Option<u64>) -> Option<u64> {
-        let previous = self.known.insert(digest, number);
+        let previous = self.peer_files.insert(digest, number);
         if previous.is_none() {
-            self.known_by_age.push_back(digest);
+            self.peer_files_by_age.push_back(digest);
         }
-        if self.known.len() > KNOWN_FILES_MAX
-            && let Some(oldest) = self.known_by_age.pop_front()
+        if self.peer_files.len() > PEER_FILES_MAX
+            && let Some(oldest) = self.peer_files_by_age.pop_front()
         {
-            self.known.remove(&oldest);
+            self.peer_files.remove(&oldest);
         }
         previous.flatten()
     }
 
-    fn take_pack(&mut self) -> Vec<Digest> {
+    fn take_batch(&mut self) -> Vec<Digest> {
         // Keep batches small, so that sending starts sooner.
         let count = self.queue.len().min(PACK_FILES / 8);
         let files: Vec<FileRef> = self.queue.drain(..count).collect();
         self.queued_bytes -= files
             .iter()
-            .map(|file| file.bytes + ENTRY_BYTES)
+            .map(|file| file.bytes + FILE_OVERHEAD_BYTES)
             .sum::<u64>();
         files.into_iter().map(|file| file.digest).collect()
     }
@@ -238,7 +238,7 @@ impl Incoming {
     fn add(&mut self, digest: Digest, contents: Option<Vec<u8>>) {
         self.last_push_number += 1;
         let Some(contents) = contents else { return };
-        let bytes = contents.len() as u64 + ENTRY_BYTES;
+        let bytes = contents.len() as u64 + FILE_OVERHEAD_BYTES;
         self.files.insert(digest, contents);
         self.by_age.push_back((digest, bytes));
         self.bytes += bytes;
@@ -263,12 +263,12 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// The number of files that a connection remembers, to avoid pushing a file twice. The limit is
 /// high because a site may fetch inputs long before their tasks are assigned, in order to keep
 /// working while its master is unreachable.
-const KNOWN_FILES_MAX: usize = 65_536;
+const PEER_FILES_MAX: usize = 65_536;
 /// The memory limit for pushed files that have not been requested: one full send queue, and as much
 /// again in flight.
 const KEPT_BYTES_MAX: u64 = 2 * PACK_BYTES;
 /// The estimated memory overhead per file.
-const ENTRY_BYTES: u64 = 128;
+const FILE_OVERHEAD_BYTES: u64 = 128;
 
 #[cfg(test)]
 mod tests {
@@ -287,7 +287,7 @@ mod tests {
 
         pushes.push([small, large, sent, small]);
 
-        assert_eq!(lock(&pushes.outgoing).take_pack(), [small.digest]);
+        assert_eq!(lock(&pushes.outgoing).take_batch(), [small.digest]);
         let requested = [small.digest, large.digest, small.digest];
         // `small` was push 1, `large` was never pushed, and the second `small` gets no number.
         assert_eq!(pushes.record_transfers(&requested), [Some(1), None, None]);

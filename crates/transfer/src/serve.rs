@@ -68,10 +68,11 @@ pub fn serve(
         if link.peer().role.may_submit() {
             // Tell the master whether the user may reconnect to continue uploading. That is
             // expected only if the connection broke unexpectedly and no upload was refused.
-            let has_closed = matches!(link.closed().await, CloseReason::Closed(_));
+            let was_closed_deliberately = matches!(link.closed().await, CloseReason::Closed(_));
             store.report(StoreEvent::SenderGone {
                 sender: uploader.number,
-                may_return: !has_closed && !uploader.was_refused.load(Ordering::Relaxed),
+                may_return: !was_closed_deliberately
+                    && !uploader.was_refused.load(Ordering::Relaxed),
             });
         }
     })
@@ -185,28 +186,21 @@ impl RequestHandler {
         sending: &mut Direction<SendStream>,
         receiving: &mut Direction<RecvStream>,
     ) -> Result<(), RequestError> {
-        let RequestHandler {
-            uploader,
-            link,
-            connections,
-            store,
-            pushes,
-        } = self;
+        let (link, connections, store) = (&self.link, &self.connections, &self.store);
         let role = link.peer().role;
         match request {
             BulkRequest::Get(digests) => {
                 // Send small files (priority 1) before large transfers (0 or lower). This fails
                 // only if the stream has ended.
                 sending.quic.set_priority(1).ok();
-                let credit = link
-                    .is_distant()
-                    .then(|| link.window().reserve_send(PACK_BYTES));
+                let reserve = || link.window().reserve_send(PACK_BYTES);
+                let credit = link.is_distant().then(reserve);
                 self.answer_get(&digests, sending).await?;
                 finish_answer(sending, credit).await;
                 Ok(())
             }
             BulkRequest::Push => {
-                let pushes = pushes.as_ref().ok_or(TransferError::Protocol)?;
+                let pushes = self.pushes.as_ref().ok_or(TransferError::Protocol)?;
                 Ok(pushes.receive(&mut receiving.quic, link).await?)
             }
             BulkRequest::Parts { digest, groups } => {
@@ -235,7 +229,7 @@ impl RequestHandler {
             // Only roles that may submit tasks may upload, because uploaded files determine what is
             // run. Foremen and workers send outputs only on request.
             BulkRequest::Put(digests) if role.may_submit() => {
-                receive_files(digests, store, uploader, receiving).await?;
+                receive_files(digests, store, &self.uploader, receiving).await?;
                 Ok(stream::write(sending, &[1]).await?)
             }
             BulkRequest::SourceUrl(digest) if role == Role::Foreman => {
@@ -243,8 +237,8 @@ impl RequestHandler {
                 Ok(stream::write(sending, &encode_source_url(source_url.as_ref())).await?)
             }
             BulkRequest::Proof { digest, groups } if role == Role::Foreman => {
-                let pairs = parts::read_proof(digest, &groups, store).await?;
-                Ok(stream::write(sending, &encode_proof(&pairs)).await?)
+                let proof_hashes = parts::read_proof(digest, &groups, store).await?;
+                Ok(stream::write(sending, &encode_proof(&proof_hashes)).await?)
             }
             BulkRequest::PutSourceUrl(digest, source_url) if role.may_submit() => {
                 store.url_sources().put(digest, source_url);
@@ -391,14 +385,14 @@ impl RequestHandler {
             return send_files(digests, &self.store, &self.link, sending).await;
         };
         let mut first_unsent = 0;
-        let numbers = pushes.record_transfers(digests);
-        if numbers.iter().all(Option::is_some) {
+        let push_numbers = pushes.record_transfers(digests);
+        if push_numbers.iter().all(Option::is_some) {
             // The whole answer consists of push numbers, so send it even before the pushes
             // (priority 2). It is only a few bytes, and the peer needs it to start using the pushed
             // files.
             sending.quic.set_priority(3).ok();
         }
-        for (index, number) in numbers.into_iter().enumerate() {
+        for (index, number) in push_numbers.into_iter().enumerate() {
             if let Some(number) = number {
                 send_files(
                     &digests[first_unsent..index],

@@ -70,7 +70,7 @@ struct StoreEvents {
     /// file is paired with the number of the user's connection.
     announced: Mutex<BTreeSet<(Digest, u64)>>,
     /// Events that are passed to the state machine unchanged.
-    forwarded: Mutex<Vec<StoreEvent>>,
+    reported: Mutex<Vec<StoreEvent>>,
     changed: Notify,
 }
 
@@ -392,8 +392,9 @@ impl StoreHandle {
     }
 
     /// Reports that a user is about to submit tasks that use these files.
-    pub(super) fn report_announced(&self, digests: &[Digest], sender: u64) {
-        lock(&self.events.announced).extend(digests.iter().map(|digest| (*digest, sender)));
+    pub(super) fn report_announced(&self, digests: &[Digest], connection_number: u64) {
+        lock(&self.events.announced)
+            .extend(digests.iter().map(|digest| (*digest, connection_number)));
         self.events.changed.notify_one();
     }
 
@@ -415,7 +416,7 @@ impl StoreHandle {
 
     /// Passes an event to the state machine.
     pub fn report(&self, event: StoreEvent) {
-        lock(&self.events.forwarded).push(event);
+        lock(&self.events.reported).push(event);
         self.events.changed.notify_one();
     }
 
@@ -426,7 +427,7 @@ impl StoreHandle {
 
     /// Returns the events that were reported since the last call.
     pub fn take_reported(&self) -> Vec<StoreEvent> {
-        std::mem::take(&mut lock(&self.events.forwarded))
+        std::mem::take(&mut lock(&self.events.reported))
     }
 
     /// Waits until there is an event of any kind; cancel safe.

@@ -27,7 +27,7 @@ pub struct StoreThreads {
     pub(crate) uploads: Semaphore,
     /// The memory budget for small files that are being received from low-latency peers, at one
     /// permit per byte.
-    pub(crate) pack_bytes: Semaphore,
+    pub(crate) small_file_memory: Semaphore,
 }
 
 impl StoreThreads {
@@ -38,7 +38,7 @@ impl StoreThreads {
             finished_jobs: AtomicU64::new(0),
             downloads: Semaphore::new(limits::transfers_max()),
             uploads: Semaphore::new(2 * limits::transfers_max()),
-            pack_bytes: Semaphore::new(PACK_BYTES_MAX),
+            small_file_memory: Semaphore::new(SMALL_FILE_MEMORY_BYTES),
         }
     }
 
@@ -124,4 +124,4 @@ pub(crate) const BUSY_TIMEOUT: Duration = Duration::from_secs(10);
 
 const THREADS: usize = 6;
 
-const PACK_BYTES_MAX: usize = 64 << 20;
+const SMALL_FILE_MEMORY_BYTES: usize = 64 << 20;

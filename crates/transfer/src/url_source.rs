@@ -266,12 +266,12 @@ impl Download<'_> {
                     }
                     process = Some((curl, output));
                 }
-                let (stream, used) = interleaver.add(&chunk);
-                chunk.drain(..used);
+                let (interleaved, consumed_bytes) = interleaver.add(&chunk);
+                chunk.drain(..consumed_bytes);
                 let push_result = self
                     .store
                     .threads()
-                    .run(move || Ok((writer.push(&stream), writer)))
+                    .run(move || Ok((writer.push(&interleaved), writer)))
                     .await;
                 let written;
                 (written, writer) =
@@ -311,13 +311,13 @@ impl Download<'_> {
             Ok((output, chunk))
         });
         let too_slow = || DownloadError::Curl(io::ErrorKind::TimedOut.into());
-        let read = timeout(RAMP_UP_TIME, read).await.map_err(|_| too_slow())?;
+        let read = timeout(GRACE_PERIOD, read).await.map_err(|_| too_slow())?;
         let output;
         (output, *chunk) = read.map_err(DownloadError::Curl)?;
         self.received_bytes += chunk.len() as u64;
         self.waited += start.elapsed();
         // Allow the grace period, plus the time that these bytes take at the minimum rate.
-        if self.waited > RAMP_UP_TIME + Duration::from_secs(self.received_bytes / BYTES_PER_S_MIN) {
+        if self.waited > GRACE_PERIOD + Duration::from_secs(self.received_bytes / BYTES_PER_S_MIN) {
             return Err(too_slow());
         }
         rate_limiter.wait_after_receive(chunk.len()).await;
@@ -359,7 +359,7 @@ const CHUNK_BYTES: usize = 1 << 20;
 const BYTES_PER_S_MIN: u64 = 4 << 20;
 /// The grace period before the minimum rate applies, because connections take a while to reach full
 /// speed.
-const RAMP_UP_TIME: Duration = Duration::from_secs(10);
+const GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// The maximum number of times that `curl` is restarted after an interruption.
 const RESTARTS_MAX: u32 = 10;
 /// The maximum number of attempts to get a proof.

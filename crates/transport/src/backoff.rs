@@ -14,12 +14,12 @@ use crate::identity::Credentials;
 /// Doubles the delay after each attempt, up to a limit, and adds jitter.
 #[derive(Clone, Debug)]
 pub struct Backoff {
-    next: Duration,
+    step: Duration,
 }
 
 impl Default for Backoff {
     fn default() -> Backoff {
-        Backoff { next: BACKOFF_MIN }
+        Backoff { step: BACKOFF_MIN }
     }
 }
 
@@ -44,11 +44,11 @@ impl Backoff {
 
     /// Returns the next delay, chosen at random between 50 % and 100 % of the current step.
     pub fn next_wait(&mut self) -> Duration {
-        let step = self.next;
-        self.next = (step * 2).min(BACKOFF_MAX);
+        let step = self.step;
+        self.step = (step * 2).min(BACKOFF_MAX);
         // Use `RandomState` as a source of jitter, because the standard library seeds it randomly.
-        let random = u32::try_from(RandomState::new().hash_one(0) % 1_000).unwrap_or(0);
-        step / 2 + step * random / 2_000
+        let random_permille = u32::try_from(RandomState::new().hash_one(0) % 1_000).unwrap_or(0);
+        step / 2 + step * random_permille / 2_000
     }
 }
 

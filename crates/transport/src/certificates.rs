@@ -35,12 +35,13 @@ pub async fn join(
 ) -> Result<Credentials, IdentityError> {
     let applicant = Applicant::new(token.federation())?;
     let request = applicant.request_with_token(token, role, name)?;
-    let Answer::Issued(leaf, trust) = request_certificate(&applicant, addresses, &request).await?
+    let Answer::Issued(certificate, trust) =
+        request_certificate(&applicant, addresses, &request).await?
     else {
         return Err(IdentityError::OtherAuthority);
     };
     let trusted = trusted_by_token(token, &trust)?;
-    applicant.accept(leaf, trusted)
+    applicant.accept(certificate, trusted)
 }
 
 /// Exchanges a one-time token for worker credentials in PEM format. A foreman gives such tokens to
@@ -92,9 +93,9 @@ pub async fn derive(
     let applicant = Applicant::new(host.federation().to_owned())?;
     let request = applicant.request_with_credentials(host, requested_peer)?;
     let derived = match request_certificate(&applicant, addresses, &request).await? {
-        Answer::Issued(leaf, trust) => {
+        Answer::Issued(certificate, trust) => {
             host.trusted().learn(&trust);
-            applicant.accept(leaf, host.trusted().clone())?
+            applicant.accept(certificate, host.trusted().clone())?
         }
         Answer::Reserve(shared) => accept_shared(host, &shared, requested_peer)?,
     };
@@ -126,9 +127,9 @@ pub(crate) async fn renew_with_signer(
     let applicant = Applicant::of(credentials)?;
     let request = applicant.request_with_credentials(signer, &credentials.certified_peer())?;
     match request_certificate(&applicant, addresses, &request).await? {
-        Answer::Issued(leaf, trust) => {
+        Answer::Issued(certificate, trust) => {
             credentials.trusted().learn(&trust);
-            credentials.replace(leaf.into())
+            credentials.replace(certificate.into())
         }
         // A worker switches to the shared credentials if its own credentials are unusable. It also
         // switches if renewal is urgent and the shared credentials are valid for longer.
@@ -182,8 +183,8 @@ pub async fn clock_ahead_ms(host: &Credentials, address: SocketAddr) -> Result<i
     let applicant = Applicant::of(host)?;
     let request = applicant.request_with_credentials(host, host.peer())?;
     match request_certificate(&applicant, &[address], &request).await? {
-        Answer::Issued(leaf, _) => {
-            let issued_ms = issued_ms(&leaf.into())?;
+        Answer::Issued(certificate, _) => {
+            let issued_ms = issued_ms(&certificate.into())?;
             Ok(i64::try_from(wall_ms()).unwrap_or(0) - i64::try_from(issued_ms).unwrap_or(0))
         }
         Answer::Reserve(_) => Err(IdentityError::Refused(CertificateRefusal::NoAuthority)),
@@ -208,7 +209,7 @@ fn request_certificate<'a>(
     Box::pin(async move {
         let reply = ask_any(addresses, &applicant.credentials()?, request).await;
         match reply.map_err(IdentityError::Unreachable)? {
-            CertificateReply::Issued(leaf, trust) => Ok(Answer::Issued(leaf, trust)),
+            CertificateReply::Issued(certificate, trust) => Ok(Answer::Issued(certificate, trust)),
             CertificateReply::Refused(refusal) => Err(IdentityError::Refused(refusal)),
             CertificateReply::Reserve(pem, trust) => {
                 let shared = Credentials::from_pem(&pem).map_err(IdentityError::Unusable)?;

@@ -139,14 +139,14 @@ impl Authority {
 
     /// Writes a generated authority into `dir` and reads the file back, because another process may
     /// have written it first.
-    fn create(dir: &Path, text: String) -> Result<Authority, IdentityError> {
+    fn create(dir: &Path, key_pem: String) -> Result<Authority, IdentityError> {
         let key_path = dir.join(KEY_FILE);
-        key_files::write_atomically(&key_path, &text, WriteMode::KeepExisting)?;
-        let text = key_files::read(&key_path)?.ok_or_else(|| IdentityError::Disk {
+        key_files::write_atomically(&key_path, &key_pem, WriteMode::KeepExisting)?;
+        let key_pem = key_files::read(&key_path)?.ok_or_else(|| IdentityError::Disk {
             path: key_path,
             source: io::ErrorKind::NotFound.into(),
         })?;
-        Authority::open_existing(dir, &text)
+        Authority::open_existing(dir, &key_pem)
     }
 
     /// Creates an authority that is never written to disk, and therefore ends with the process.
@@ -302,10 +302,12 @@ impl Authority {
         Ok(authority)
     }
 
-    fn parse(text: &str) -> Result<Authority, PemError> {
-        let (certificates, private_key) = parse_pem(text)?;
+    fn parse(key_pem: &str) -> Result<Authority, PemError> {
+        let (certificates, private_key) = parse_pem(key_pem)?;
         let [certificate] = <[_; 1]>::try_from(certificates).map_err(|_| PemError::MissingPart)?;
-        let start = text.find(CERTIFICATE_BEGINS).ok_or(PemError::MissingPart)?;
+        let start = key_pem
+            .find(PEM_CERTIFICATE_HEADER)
+            .ok_or(PemError::MissingPart)?;
         let federation = federation_of(&certificate)?;
         let key = KeyPair::try_from(&private_key).map_err(|_| PemError::Key)?;
         if credentials::public_key_of(&certificate)? != key.public_key_raw() {
@@ -315,7 +317,7 @@ impl Authority {
             Issuer::from_ca_cert_der(&certificate, key).map_err(|_| PemError::NotACertificate)?;
         Ok(Authority {
             federation,
-            certificate_pem: text[start..].to_owned(),
+            certificate_pem: key_pem[start..].to_owned(),
             trusted: TrustedKeys::of(certificate.clone())?,
             certificate,
             issuer,
@@ -492,7 +494,7 @@ fn certificate_params(subject: &str, lifetime: Duration) -> CertificateParams {
 
 const KEY_FILE: &str = "authority.key";
 const CERTIFICATE_FILE: &str = "authority.pem";
-const CERTIFICATE_BEGINS: &str = "-----BEGIN CERTIFICATE-----";
+const PEM_CERTIFICATE_HEADER: &str = "-----BEGIN CERTIFICATE-----";
 /// Length of a secret for [`Authority::from_secret`].
 pub const SECRET_BYTES: usize = 32;
 /// The PKCS #8 prefix of a 32-byte Ed25519 key (RFC 8410, section 7).

@@ -73,7 +73,11 @@ impl Keys {
     ) -> Result<Credentials, IdentityError> {
         match self {
             Keys::Authority(authority) => authority.issue(identity),
-            Keys::Joined(joined) => block_on(joined.role_for(identity).derive(identity, parents))?,
+            Keys::Joined(joined) => block_on(
+                joined
+                    .role_for(identity)
+                    .issue_to_process(identity, parents),
+            )?,
         }
     }
 

@@ -26,7 +26,7 @@ pub struct LinkOutbox {
 
 #[derive(Debug, Default)]
 struct State {
-    waiting: Vec<u8>,
+    queued: Vec<u8>,
     /// Bytes that the writer has taken and not yet passed to the transport.
     in_flight: usize,
 }
@@ -58,12 +58,12 @@ impl LinkOutbox {
     /// Queues `frame` without waking the writer. Call [`LinkOutbox::flush`] after a batch of
     /// frames.
     pub fn push(&self, frame: &Frame) -> Result<(), Overflow> {
-        self.append(|waiting| self.encode(frame, waiting))
+        self.append(|queued| self.encode(frame, queued))
     }
 
     /// Appends encoded frames.
     pub fn push_encoded(&self, bytes: &[u8]) -> Result<(), Overflow> {
-        self.append(|waiting| waiting.extend_from_slice(bytes))
+        self.append(|queued| queued.extend_from_slice(bytes))
     }
 
     /// Wakes the writer.
@@ -101,13 +101,13 @@ impl LinkOutbox {
 
     /// Returns whether everything has been passed to the transport.
     pub fn is_empty(&self) -> bool {
-        self.with_state(|state| state.waiting.is_empty() && state.in_flight == 0)
+        self.with_state(|state| state.queued.is_empty() && state.in_flight == 0)
     }
 
     fn append(&self, write: impl FnOnce(&mut Vec<u8>)) -> Result<(), Overflow> {
         self.with_state(|state| {
-            write(&mut state.waiting);
-            if state.waiting.len() + state.in_flight > LINK_QUEUE_BYTES_MAX {
+            write(&mut state.queued);
+            if state.queued.len() + state.in_flight > LINK_QUEUE_BYTES_MAX {
                 return Err(Overflow);
             }
             Ok(())
@@ -121,7 +121,7 @@ impl LinkOutbox {
         // missed.
         let closing = *self.closing.borrow();
         self.with_state(|state| {
-            mem::swap(&mut state.waiting, bytes);
+            mem::swap(&mut state.queued, bytes);
             state.in_flight = bytes.len();
             match closing {
                 _ if !bytes.is_empty() => WriterStep::Send,

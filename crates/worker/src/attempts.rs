@@ -62,7 +62,7 @@ pub(crate) struct ActiveAttempt {
     /// Why the run was told to exit, if it was.
     pub stop: Option<StopCause>,
     /// Whether the task's options have changed since it was handed to the task runner.
-    pub is_revised: bool,
+    pub has_changed_options: bool,
 }
 
 /// The reason why a run was told to exit.
@@ -123,7 +123,7 @@ impl Worker {
             stage: AttemptStage::Parked,
             clock: RunClock::default(),
             stop: None,
-            is_revised: false,
+            has_changed_options: false,
         };
         self.attempts.insert(key, Box::new(active));
         self.stage_or_park(key, out);
@@ -249,7 +249,7 @@ impl Worker {
                 ..request.resources
             };
             if resources.fits(&free)
-                && let Some(grant) = self.devices.take(
+                && let Some(grant) = self.devices.allocate(
                     &request,
                     self.devices.wanted_cpus(&attempt.template, &request),
                 )
@@ -274,12 +274,12 @@ impl Worker {
     fn fill_queues(&mut self, now: Time, out: &mut Vec<Effect>) {
         // Do not queue while disk space is short, because queued runs would bypass the concurrency
         // limit.
-        if self.waiting.is_empty() || self.short_of_space.is_some() {
+        if self.waiting.is_empty() || self.task_short_of_space.is_some() {
             return;
         }
-        let (mut slots, queued_max) = self.slots.open_slots(now);
-        slots.retain(|slot| !self.devices.holds_gpu_or_counted(slot.running));
-        while !slots.is_empty() && self.slots.remaining_run_capacity() > 0 {
+        let (mut open_slots, queued_max) = self.slots.open_slots(now);
+        open_slots.retain(|slot| !self.devices.holds_gpu_or_counted(slot.running));
+        while !open_slots.is_empty() && self.slots.remaining_run_capacity() > 0 {
             let Some(key) = self.waiting.first().map(|position| position.key) else {
                 return;
             };
@@ -288,7 +288,7 @@ impl Worker {
             };
             let request = self.request_of(attempt);
             let cpu_count = self.devices.wanted_cpus(&attempt.template, &request);
-            let slot = slots.iter().find(|slot| {
+            let slot = open_slots.iter().find(|slot| {
                 slot.resources == request.resources
                     && self.devices.cpus_of(slot.running).len() == cpu_count
             });
@@ -298,14 +298,14 @@ impl Worker {
             ) else {
                 return;
             };
-            slots.remove(&slot);
+            open_slots.remove(&slot);
             self.waiting.pop_first();
             let run = self.slots.enqueue(now, key, slot.running);
             self.devices.share_cpus(slot.running, run);
             self.send_to_runner(now, key, run, Some(slot.last), out);
             let queued = slot.queued + 1;
             if queued < queued_max {
-                slots.insert(OpenSlot {
+                open_slots.insert(OpenSlot {
                     queued,
                     last: run,
                     ..slot
@@ -389,7 +389,7 @@ impl Worker {
         // `end` is `None` here if the run was recalled. If the task's options have also changed,
         // give the attempt back to the parent.
         let end = end.or(attempt
-            .is_revised
+            .has_changed_options
             .then_some(AttemptEnd::Lost(Loss::Returned)));
         // A recalled run waits for another slot, unless it was told to exit.
         let Some(mut end) = end.or(stop.map(|_| AttemptEnd::Lost(Loss::Evicted))) else {
@@ -404,7 +404,7 @@ impl Worker {
             }
         }
         if let AttemptEnd::Ran(run_result) = &mut end {
-            self.note_similar_task_runs(now, key, run_result);
+            self.flag_if_sibling_works(now, key, run_result);
             self.end_with_result(key, run_result);
         } else {
             self.end_attempt(key);
@@ -488,7 +488,7 @@ impl Worker {
     /// Tells the parent that a failure is probably not the host's fault, by setting
     /// `kind_works_here` in the result. The evidence is that another task with the same template
     /// has been running here for `AT_ONCE_MAX` or longer, and so did not fail at start-up.
-    fn note_similar_task_runs(&self, now: Time, key: TaskKey, run_result: &mut Arc<RunResult>) {
+    fn flag_if_sibling_works(&self, now: Time, key: TaskKey, run_result: &mut Arc<RunResult>) {
         let Some(failed) = self
             .attempts
             .get(&key)
@@ -513,7 +513,8 @@ impl Worker {
         let Some(attempt) = self.end_attempt(key) else {
             return;
         };
-        self.cache.drop_superseded(&attempt.body, run_result);
+        self.cache
+            .mark_old_checkpoint_obsolete(&attempt.body, run_result);
         if run_result.measured.wall >= METERED_RUN_MIN
             && let Some(activity) = &mut self.activity
         {
@@ -532,7 +533,11 @@ impl Worker {
     /// Removes an attempt and releases its inputs.
     pub(crate) fn end_attempt(&mut self, key: TaskKey) -> Option<Box<ActiveAttempt>> {
         let attempt = self.attempts.remove(&key)?;
-        if self.short_of_space.take_if(|short| *short == key).is_some() {
+        if self
+            .task_short_of_space
+            .take_if(|short| *short == key)
+            .is_some()
+        {
             self.full_disk_retries = 0;
         }
         self.admission.unpark(attempt.position(key));
@@ -645,7 +650,7 @@ impl ActiveAttempt {
         let inputs = inputs.chain(produced_inputs.iter().flat_map(|input| &input.files));
         // Subtract the time that earlier attempts have used, because all attempts share one time
         // limit.
-        let charged = self
+        let time_used = self
             .body
             .checkpoint()
             .map_or(0, |checkpoint| checkpoint.charged_time.0);
@@ -668,7 +673,7 @@ impl ActiveAttempt {
             wall_max: template
                 .policy
                 .wall_max
-                .map(|limit| Span(limit.0.saturating_sub(charged))),
+                .map(|limit| Span(limit.0.saturating_sub(time_used))),
             grace: template.grace_time(),
             streams: template.streams.clone(),
             software: software.map(|file| InputFile::clone(file)),

@@ -72,7 +72,7 @@ impl Devices {
     /// fullest GPU on which it fits, so that whole GPUs stay free.
     ///
     /// A request never waits for its `cpu_count` CPUs. If too few are free, the task runs unpinned.
-    pub fn take(&mut self, request: &Request, cpu_count: usize) -> Option<DeviceGrant> {
+    pub fn allocate(&mut self, request: &Request, cpu_count: usize) -> Option<DeviceGrant> {
         if !needs_devices(request) && cpu_count == 0 {
             return Some(DeviceGrant::default());
         }
@@ -84,10 +84,10 @@ impl Devices {
         let fullest = shareable
             .max_by_key(|(_, used)| **used)
             .map(|(gpu, _)| *gpu);
-        let idle = (0..self.gpus).filter(|gpu| !self.gpu_use.contains_key(gpu));
+        let idle_gpus = (0..self.gpus).filter(|gpu| !self.gpu_use.contains_key(gpu));
         // Among idle GPUs, prefer those whose NUMA node has enough free CPUs for the task.
         let (near, far): (Vec<u32>, Vec<u32>) =
-            idle.partition(|gpu| cpu_count == 0 || self.free_cpus_near(*gpu) >= cpu_count);
+            idle_gpus.partition(|gpu| cpu_count == 0 || self.free_cpus_near(*gpu) >= cpu_count);
         let gpus: Vec<u32> = fullest
             .into_iter()
             .chain(near)
@@ -221,7 +221,7 @@ mod tests {
 
     /// Starts a run and returns its GPUs, or `None` if it must wait. A share of 0 means whole GPUs.
     fn start(devices: &mut Devices, run: u64, gpus: u32, gpu_share_milli: u32) -> Option<Vec<u32>> {
-        let grant = devices.take(&request(gpus, gpu_share_milli), 0)?;
+        let grant = devices.allocate(&request(gpus, gpu_share_milli), 0)?;
         devices.assign(RunId(run), grant);
         Some(devices.gpus_of(RunId(run)))
     }
@@ -271,41 +271,41 @@ mod tests {
             let mut running: Vec<(RunId, Vec<u32>, Vec<u32>)> = Vec::new();
             for run in (0..60).map(RunId) {
                 if !running.is_empty() && rng.permille(600) {
-                    devices.release(
-                        running
-                            .swap_remove(rng.below(running.len() as u64) as usize)
-                            .0,
-                    );
+                    let (finished, ..) =
+                        running.swap_remove(rng.below(running.len() as u64) as usize);
+                    devices.release(finished);
                 }
-                let free = Vec::from_iter(host.cpus.iter().filter(|cpu| {
+                let free_cpus = Vec::from_iter(host.cpus.iter().filter(|cpu| {
                     running
                         .iter()
                         .all(|(_, cpus, _)| !cpus.contains(&cpu.number))
                 }));
-                let idle = Vec::from_iter(
+                let idle_gpus = Vec::from_iter(
                     (0..nodes).filter(|gpu| running.iter().all(|(.., gpus)| !gpus.contains(gpu))),
                 );
                 let (count, gpus) = (
                     *rng.pick(&[1, 2, 3, 4, 8]),
-                    u32::from(!idle.is_empty() && rng.permille(400)),
+                    u32::from(!idle_gpus.is_empty() && rng.permille(400)),
                 );
 
                 let grant = devices
-                    .take(&request(gpus, 0), count)
+                    .allocate(&request(gpus, 0), count)
                     .expect("a task never waits for CPUs");
 
                 let granted_cpus = Vec::from_iter(
-                    free.iter()
+                    free_cpus
+                        .iter()
                         .copied()
                         .filter(|cpu| grant.cpus.contains(&cpu.number)),
                 );
-                let expected = if free.len() < count { 0 } else { count };
+                let expected = if free_cpus.len() < count { 0 } else { count };
                 assert_eq!(
                     (granted_cpus.len(), grant.cpus.len()),
                     (expected, expected),
                     "seed {seed}"
                 );
-                let fits = |node: u32| free.iter().filter(|cpu| cpu.node == node).count() >= count;
+                let fits =
+                    |node: u32| free_cpus.iter().filter(|cpu| cpu.node == node).count() >= count;
                 // If one NUMA node can hold the task, the task gets a single node and as many whole
                 // cores as possible.
                 if (0..nodes).any(fits) {
@@ -314,7 +314,7 @@ mod tests {
                         granted_cpus.iter().all(|cpu| cpu.node == node),
                         "seed {seed}"
                     );
-                    let possible = whole_cores(&free, node, threads).min(count / threads);
+                    let possible = whole_cores(&free_cpus, node, threads).min(count / threads);
                     assert_eq!(
                         whole_cores(&granted_cpus, node, threads),
                         possible,
@@ -323,7 +323,7 @@ mod tests {
                 }
                 // If the task fits on an idle GPU's node, its CPUs and GPU share a node.
                 if gpus > 0
-                    && idle
+                    && idle_gpus
                         .iter()
                         .any(|gpu| fits(host.gpu_nodes[*gpu as usize].unwrap()))
                 {

@@ -15,7 +15,7 @@ use muster_proto::space::DiskSpace;
 use muster_proto::{Span, TaskKey, Time};
 use muster_sched::input_bytes;
 
-use crate::{Effect, RunnerCommand, Worker, forget};
+use crate::{Effect, RunnerCommand, Worker, delete_file};
 
 /// How long to pause after a task has found the disk full although no other task was running.
 const FULL_DISK_PAUSE: Span = Span::secs(1);
@@ -41,7 +41,7 @@ impl Worker {
     /// Counts a slot's private copies of input files against the cache limit. Unused copies are
     /// deleted if they leave no space for the originals.
     pub(crate) fn set_copies(&mut self, slot: u32, bytes: u64, out: &mut Vec<Effect>) {
-        let has_grown = self.copies.insert(slot, bytes).unwrap_or(0) < bytes;
+        let has_grown = self.copy_bytes_by_slot.insert(slot, bytes).unwrap_or(0) < bytes;
         let total_bytes = self.copies_bytes();
         // The cache limit must cover the copies in all slots (`total_bytes`) plus the originals
         // from which this slot's copies were made (`bytes`).
@@ -54,7 +54,7 @@ impl Worker {
 
     /// Returns the total size of the input copies in all slots.
     pub(crate) fn copies_bytes(&self) -> u64 {
-        self.copies
+        self.copy_bytes_by_slot
             .values()
             .fold(0, |sum, bytes| sum.saturating_add(*bytes))
     }
@@ -62,7 +62,7 @@ impl Worker {
     /// Deletes all unused cache files and input copies. Returns whether the cache had any.
     pub(crate) fn delete_idle_files(&mut self, out: &mut Vec<Effect>) -> bool {
         let idle = self.cache.evict_all();
-        out.extend(idle.iter().copied().map(forget));
+        out.extend(idle.iter().copied().map(delete_file));
         out.push(Output::Local(RunnerCommand::FreeSpace));
         !idle.is_empty()
     }
@@ -75,7 +75,7 @@ impl Worker {
         key: TaskKey,
         out: &mut Vec<Effect>,
     ) -> bool {
-        if self.short_of_space.replace(key) != Some(key) {
+        if self.task_short_of_space.replace(key) != Some(key) {
             self.full_disk_retries = 0;
         }
         let other_runs = self.slots.running_count();
@@ -109,8 +109,8 @@ impl Worker {
         // The task needs space for its cached inputs and for its sandbox. The sandbox holds a
         // second copy of the inputs, so it needs at least their size, even if the attempt never
         // started.
-        let inputs = input_bytes(&attempt.template, &attempt.body);
-        AttemptEnd::TooLarge(bytes.max(inputs).saturating_add(inputs))
+        let inputs_bytes = input_bytes(&attempt.template, &attempt.body);
+        AttemptEnd::TooLarge(bytes.max(inputs_bytes).saturating_add(inputs_bytes))
     }
 
     /// Returns whether inputs of `bytes` bytes can never fit on the disk. A disk that other users
@@ -131,25 +131,28 @@ impl Worker {
     /// Gives back attempts that have waited too long for disk space. The parent considers them
     /// running, and would otherwise leave a free worker idle (guarantee S1).
     pub(crate) fn return_parked(&mut self, now: Time) {
-        let first = self
+        let first_parked = self
             .admission
             .first()
             .filter(|_| !self.slots.is_empty() && self.link().is_some());
         // `parked_until` is `(task, deadline)`. Restart the timer when another attempt comes first.
-        self.parked_until = first.map(|first| {
+        self.parked_until = first_parked.map(|first_parked| {
             self.parked_until
-                .filter(|parked| parked.0 == first.key)
-                .unwrap_or((first.key, now + PARKED_MAX))
+                .filter(|parked| parked.0 == first_parked.key)
+                .unwrap_or((first_parked.key, now + PARKED_MAX))
         });
         if self
             .parked_until
             .take_if(|parked| parked.1 <= now)
             .is_some()
         {
-            while let Some(first) = self.admission.first()
-                && let Some(attempt) = self.end_attempt(first.key)
+            while let Some(first_parked) = self.admission.first()
+                && let Some(attempt) = self.end_attempt(first_parked.key)
             {
-                self.report(attempt.id(first.key), AttemptEnd::Lost(Loss::DiskFull));
+                self.report(
+                    attempt.id(first_parked.key),
+                    AttemptEnd::Lost(Loss::DiskFull),
+                );
             }
         }
     }

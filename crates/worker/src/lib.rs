@@ -126,10 +126,10 @@ pub struct Worker {
     /// The number of consecutive runs that found the disk full while running alone.
     full_disk_retries: u32,
     /// The task whose run last found the disk full. While this is set, no runs are queued in slots.
-    short_of_space: Option<TaskKey>,
+    task_short_of_space: Option<TaskKey>,
     /// The bytes of input files that each slot has copied from the cache and keeps for later tasks,
     /// by slot number.
-    copies: BTreeMap<u32, u64>,
+    copy_bytes_by_slot: BTreeMap<u32, u64>,
     /// The limit on concurrent runs. It is `usize::MAX` unless the disk was full.
     concurrent_max: usize,
     /// Completed runs since `concurrent_max` last changed.
@@ -183,8 +183,8 @@ impl Worker {
             admission: Admission::default(),
             parked_until: None,
             full_disk_retries: 0,
-            short_of_space: None,
-            copies: BTreeMap::new(),
+            task_short_of_space: None,
+            copy_bytes_by_slot: BTreeMap::new(),
             concurrent_max: usize::MAX,
             successes: 0,
             paused_until: Time(0),
@@ -270,7 +270,7 @@ impl Worker {
 
     /// Handles the tick that follows a batch of inputs: starts runs, sends reports and evicts
     /// files.
-    fn finish_turn(&mut self, now: Time, out: &mut Vec<Effect>) {
+    fn handle_tick(&mut self, now: Time, out: &mut Vec<Effect>) {
         self.needs_tick = false;
         self.admit_parked(out);
         self.start_runs(now, out);
@@ -289,7 +289,7 @@ impl Worker {
             self.outbox.flush(gates, out);
         }
         self.report_activity_if_due(now, out);
-        out.extend(self.cache.evict().into_iter().map(forget));
+        out.extend(self.cache.evict().into_iter().map(delete_file));
     }
 
     fn handle_frame(&mut self, now: Time, link: LinkId, frame: Frame, out: &mut Vec<Effect>) {
@@ -315,7 +315,7 @@ impl Worker {
     ) {
         match frame {
             Frame::Assign(assign) => self.accept_assignment(now, link, assign, out),
-            Frame::CopyStarted(copy) => self.note_copy(now, link, copy, out),
+            Frame::CopyStarted(copy) => self.handle_copied_master(now, link, copy, out),
             Frame::Ack(ack) => self.release_acknowledged(&ack),
             Frame::Cancel(cancel) => self.cancel_attempts(&cancel, out),
             Frame::Stop(stop) => self.stop_attempts(&stop, out),
@@ -507,7 +507,7 @@ impl Worker {
         }
         if result == FetchResult::DiskFull && self.cache.bytes_of(digest).is_none() {
             // Nothing needs the file any more, so delete the partial download.
-            out.push(forget(digest));
+            out.push(delete_file(digest));
         }
     }
 
@@ -544,7 +544,7 @@ impl Worker {
 }
 
 /// Returns the effect that deletes a file.
-fn forget(digest: Digest) -> Effect {
+fn delete_file(digest: Digest) -> Effect {
     Output::Forget {
         digest,
         gate: Gate::Now,
@@ -557,7 +557,7 @@ impl Machine for Worker {
 
     fn handle(&mut self, now: Time, input: Self::Input, out: &mut Vec<Self::Output>) {
         match input {
-            Input::Tick => return self.finish_turn(now, out),
+            Input::Tick => return self.handle_tick(now, out),
             Input::LinkUp {
                 link,
                 peer,

@@ -94,7 +94,7 @@ impl Worker {
             }
         }
         self.return_if_stalled(out);
-        self.evict_replaced_projects(master, out);
+        self.drop_replaced_attempts(master, out);
     }
 
     /// Records a master's epoch, a number that increases when the master restarts or a standby
@@ -112,7 +112,7 @@ impl Worker {
     /// Handles a master that was started from a copied state directory, such as a backup. The
     /// original master may have reached a higher epoch since the copy was made. In that case, the
     /// worker asks the copy to raise its epoch, or closes the link.
-    pub(crate) fn note_copy(
+    pub(crate) fn handle_copied_master(
         &mut self,
         now: Time,
         link: LinkId,
@@ -214,17 +214,17 @@ impl Worker {
                 continue;
             };
             if let AttemptStage::Running { run } = attempt.stage {
-                attempt.is_revised = true;
+                attempt.has_changed_options = true;
                 // All attempts of a task share one time limit, so subtract what earlier attempts
                 // used.
-                let charged = attempt
+                let time_used = attempt
                     .body
                     .checkpoint()
                     .map_or(Span::ZERO, |saved| saved.charged_time);
                 if attempt.template.policy.wall_max.is_some() {
                     out.push(Output::Local(RunnerCommand::Extend(
                         run,
-                        revise.time_limit.map(|limit| limit - charged),
+                        revise.time_limit.map(|limit| limit - time_used),
                     )));
                 }
             } else {

@@ -20,7 +20,7 @@ pub(crate) struct DirectMasters {
 
 impl Worker {
     /// Drops attempts of replaced masters until the tasks that `master` has just assigned fit.
-    pub(crate) fn evict_replaced_projects(&mut self, master: MasterId, out: &mut Vec<Effect>) {
+    pub(crate) fn drop_replaced_attempts(&mut self, master: MasterId, out: &mut Vec<Effect>) {
         let Some(parent) = self
             .parent
             .as_ref()
@@ -52,15 +52,15 @@ impl Worker {
             return;
         }
         let keys = self.attempts.keys().copied();
-        let mut replaced: Vec<TaskKey> = keys
+        let mut old_tasks: Vec<TaskKey> = keys
             .filter(|key| self.direct_masters.replaced.contains(&key.master))
             .collect();
-        if replaced.is_empty() {
+        if old_tasks.is_empty() {
             self.direct_masters.replaced.clear();
         }
-        replaced.sort_unstable();
+        old_tasks.sort_unstable();
         while self.is_overcommitted()
-            && let Some(key) = replaced.pop()
+            && let Some(key) = old_tasks.pop()
         {
             self.drop_attempt(key, out);
         }

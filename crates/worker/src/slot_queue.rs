@@ -30,7 +30,7 @@ const QUEUE_WAIT_MAX: Span = Span::millis(20);
 #[derive(Debug)]
 pub(crate) struct SlotQueues {
     /// The worker's total resources.
-    shape: Resources,
+    total: Resources,
     free: Resources,
     runs: SmallMap<RunId, Box<Run>>,
     last_id: u64,
@@ -69,10 +69,10 @@ pub(crate) struct OpenSlot {
 }
 
 impl SlotQueues {
-    pub fn new(shape: Resources) -> Self {
+    pub fn new(total: Resources) -> Self {
         Self {
-            shape,
-            free: shape,
+            total,
+            free: total,
             runs: SmallMap::new(),
             last_id: 0,
             mean_run_time: None,
@@ -314,7 +314,7 @@ impl SlotQueues {
             "every run is running or in one queue"
         );
         assert_eq!(
-            sum, self.shape,
+            sum, self.total,
             "occupied and free resources make the worker's shape"
         );
     }

@@ -9,7 +9,7 @@
 use muster_proto::TaskKey;
 
 use crate::attempts::{AttemptStage, StartPosition};
-use crate::{Effect, Worker, forget};
+use crate::{Effect, Worker, delete_file};
 
 impl Worker {
     /// Requests the inputs of a new attempt, or parks it while the disk is full.
@@ -84,8 +84,8 @@ impl Worker {
 
     /// Parks the given attempts, and deletes all files that are then unused. Returns whether that
     /// freed anything.
-    fn free_space(&mut self, parked: &[StartPosition], out: &mut Vec<Effect>) -> bool {
-        for position in parked {
+    fn free_space(&mut self, to_park: &[StartPosition], out: &mut Vec<Effect>) -> bool {
+        for position in to_park {
             let key = position.key;
             self.waiting.remove(position);
             if let Some(attempt) = self.attempts.get(&key) {
@@ -94,14 +94,14 @@ impl Worker {
                 // Delete partial downloads. The files are requested again when the attempt is
                 // resumed.
                 unneeded.retain(|digest| !self.cache.is_stored(*digest));
-                out.extend(unneeded.into_iter().map(forget));
+                out.extend(unneeded.into_iter().map(delete_file));
             }
             self.park(key);
         }
         // From now on, stage a parked attempt only if the total input size stays within what the
         // unparked attempts need now, because no more than that is known to fit.
         self.admission.limit(self.cache.bytes_needed());
-        self.delete_idle_files(out) || !parked.is_empty()
+        self.delete_idle_files(out) || !to_park.is_empty()
     }
 
     fn park(&mut self, key: TaskKey) {

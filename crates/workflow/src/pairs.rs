@@ -11,7 +11,7 @@ pub struct Pairs {
     width: usize,
     height: usize,
     is_open: Vec<bool>,
-    open: usize,
+    open_count: usize,
     /// The row-major index at which to search for the next open cell.
     next: usize,
 }
@@ -26,7 +26,7 @@ impl Pairs {
             width,
             height,
             is_open: vec![true; width * height],
-            open: width * height,
+            open_count: width * height,
             next: 0,
         }
     }
@@ -54,13 +54,13 @@ impl Pairs {
 
     /// Returns the number of open cells.
     pub fn open(&self) -> usize {
-        self.open
+        self.open_count
     }
 
     /// Takes a cell, so that it is not assigned to any later block.
     pub fn take(&mut self, column: usize, row: usize) {
         let is_open = &mut self.is_open[row * self.width + column];
-        self.open -= usize::from(*is_open);
+        self.open_count -= usize::from(*is_open);
         *is_open = false;
     }
 

@@ -82,7 +82,7 @@ impl Exchange {
             rung,
             replica,
             temperature,
-            seed: draw::word(self.plan.seed, draw::Purpose::Task { round, replica }),
+            seed: draw::random_bits(self.plan.seed, draw::Purpose::Task { round, replica }),
             state_in: round
                 .checked_sub(1)
                 .map(|previous_round| state_name(replica, previous_round)),
@@ -139,7 +139,7 @@ impl Exchange {
         let probability = (inverse_gap * (energies[rung] - energies[rung + 1]))
             .exp()
             .min(1.0);
-        let random = draw::unit(
+        let random = draw::random_fraction(
             self.plan.seed,
             draw::Purpose::Swap {
                 round: self.round,

@@ -94,11 +94,11 @@ mod tests {
     #[test]
     fn cells_are_scheduled_after_their_neighbours() {
         for (width, height, side) in [(9, 6, 1), (9, 6, 4), (3, 20, 7), (1, 1, 5)] {
-            let border = |x: usize, y: usize| x == 0 || y == 0 || (x, y) == (1, 1);
-            let mut table = Wavefront::new(width, height, border);
+            let is_given = |x: usize, y: usize| x == 0 || y == 0 || (x, y) == (1, 1);
+            let mut table = Wavefront::new(width, height, is_given);
             let mut known: HashSet<(usize, usize)> = (0..=width)
                 .flat_map(|x| (0..=height).map(move |y| (x, y)))
-                .filter(|(x, y)| border(*x, *y))
+                .filter(|(x, y)| is_given(*x, *y))
                 .collect();
             let mut running = VecDeque::new();
             loop {

@@ -107,9 +107,9 @@ impl System {
             Self::MusterRun => muster::measure_run(workload, program),
             Self::Muster => muster::measure(workload, Some(program)),
             Self::MusterNull => muster::measure(workload, None),
-            Self::WorkQueue => work_queue::measure(workload, program, work_queue::Chain::Direct),
+            Self::WorkQueue => work_queue::measure(workload, program, work_queue::Topology::Direct),
             Self::WorkQueueForeman => {
-                work_queue::measure(workload, program, work_queue::Chain::Foreman)
+                work_queue::measure(workload, program, work_queue::Topology::Foreman)
             }
             Self::HyperQueue => hyperqueue::measure(workload, program),
             Self::TaskVine => taskvine::measure(workload, program),

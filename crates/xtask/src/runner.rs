@@ -18,7 +18,7 @@ use self::unprivileged::Toolchains;
 use crate::cargo::{self, Artifacts};
 use crate::skips::{self, SkipLog};
 use crate::steps;
-use crate::suite::PROCESS_TESTS;
+use crate::suite::END_TO_END_PACKAGE;
 
 mod mounts;
 pub mod unprivileged;
@@ -134,7 +134,11 @@ pub fn run_test(program: &str, arguments: &[&str]) -> Result<ExitCode> {
         // Without nextest, a binary's tests share one process. Run them one at a time, because some
         // fork or measure their own process. The end-to-end tests mostly wait, so they run in
         // parallel.
-        let threads = if package == PROCESS_TESTS { "8" } else { "1" };
+        let threads = if package == END_TO_END_PACKAGE {
+            "8"
+        } else {
+            "1"
+        };
         command.env("RUST_TEST_THREADS", threads);
         command
     };

@@ -8,7 +8,7 @@ use anyhow::Result;
 
 use crate::runner::Runner;
 use crate::steps::{EarlyEnd, StepRunner};
-use crate::suite::{self, Faults};
+use crate::suite::{self, FaultTestLength};
 use crate::{cargo, parse_numeric_options, python};
 
 /// Runs until something fails or all rounds are done.
@@ -104,8 +104,12 @@ fn run_steps(
         Command::new("python3").arg("tests/batch/check.py"),
     )?;
     for round in 1..=rounds {
-        let summary =
-            suite::run_tests(steps, &["--package", "muster-tests"], runner, Faults::Long)?;
+        let summary = suite::run_tests(
+            steps,
+            &["--package", "muster-tests"],
+            runner,
+            FaultTestLength::Long,
+        )?;
         println!("round {round} of {rounds}: {summary}");
     }
     Ok(())

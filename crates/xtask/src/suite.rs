@@ -17,13 +17,13 @@ use crate::steps::{EarlyEnd, ReportStream, StepRunner};
 use crate::tidy::dependencies::PackageGraph;
 
 /// The package with the end-to-end tests.
-pub const PROCESS_TESTS: &str = "muster-tests";
+pub const END_TO_END_PACKAGE: &str = "muster-tests";
 /// A name filter for the end-to-end smoke tests, which run tasks on each federation topology in a
 /// few seconds. `cargo xtask test CRATE` adds them if the crate is linked into `muster`.
 const SMOKE_TESTS: &str = "topologies::";
 /// The Python extension's package, which has no Rust tests. Selecting it along with another package
 /// enables the same dependency features as a workspace build, which avoids a rebuild.
-pub const EXTENSION: &str = "muster-python";
+pub const PYTHON_EXTENSION: &str = "muster-python";
 /// The package whose slow tests are CPU-bound, and therefore run in [`OPTIMISED_PROFILE`].
 pub const SIMULATOR: &str = "muster-sim";
 /// The Cargo profile with optimisation and debug assertions.
@@ -42,18 +42,18 @@ pub fn run(names: &[&str]) -> Result<ExitCode> {
 }
 
 /// Runs the Rust tests chosen by the given cargo options and test name filters.
-pub fn run_rust_tests(selection: &[&str]) -> Result<ExitCode> {
+pub fn run_rust_tests(cargo_args: &[&str]) -> Result<ExitCode> {
     run_steps(|steps, runner| {
-        let mut selection = selection.to_vec();
+        let mut cargo_args = cargo_args.to_vec();
         // Skip building `muster` for the optimised profile. Only the simulator's tests use that
         // profile, and they do not run the binary.
-        if !selection.contains(&OPTIMISED_PROFILE) {
+        if !cargo_args.contains(&OPTIMISED_PROFILE) {
             build_binary(steps)?;
-            if !selection.contains(&"--workspace") && !selection.contains(&EXTENSION) {
-                selection.splice(..0, ["--package", EXTENSION]);
+            if !cargo_args.contains(&"--workspace") && !cargo_args.contains(&PYTHON_EXTENSION) {
+                cargo_args.splice(..0, ["--package", PYTHON_EXTENSION]);
             }
         }
-        run_tests(steps, &selection, runner, Faults::Short)
+        run_tests(steps, &cargo_args, runner, FaultTestLength::Short)
     })
 }
 
@@ -97,7 +97,7 @@ pub fn finish(
 
 /// How long the fault injection tests run.
 #[derive(Clone, Copy)]
-pub enum Faults {
+pub enum FaultTestLength {
     /// A few seconds per test.
     Short,
     /// A few minutes per test.
@@ -120,9 +120,9 @@ pub fn build_artifacts(steps: &mut StepRunner) -> Result<(), EarlyEnd> {
 /// Runs the tests chosen by the given cargo options and test name filters, and returns a summary.
 pub fn run_tests(
     steps: &mut StepRunner,
-    selection: &[&str],
+    cargo_args: &[&str],
     runner: &Runner,
-    faults: Faults,
+    fault_test_length: FaultTestLength,
 ) -> Result<String, EarlyEnd> {
     let nextest = cargo::has_nextest();
     let mut command = runner.cargo(if nextest {
@@ -130,12 +130,12 @@ pub fn run_tests(
     } else {
         &["test", "--no-fail-fast", "--tests"]
     });
-    command.args(selection);
-    match faults {
-        Faults::Short => command.env_remove("MUSTER_SOAK"),
-        Faults::Long => command.env("MUSTER_SOAK", "1"),
+    command.args(cargo_args);
+    match fault_test_length {
+        FaultTestLength::Short => command.env_remove("MUSTER_SOAK"),
+        FaultTestLength::Long => command.env("MUSTER_SOAK", "1"),
     };
-    let find_failures = |report: &[String]| failures::find_rust_tests(selection, report);
+    let find_failures = |report: &[String]| failures::find_rust_tests(cargo_args, report);
     if nextest {
         let lines = steps.run_tests("tests", &mut command, ReportStream::Stderr, find_failures)?;
         Ok(nextest_summary(&lines))
@@ -185,7 +185,7 @@ fn test_workspace(
     let args = ["build", "--workspace", "--lib", "--bins", "--tests"];
     steps.run("build", cargo::command(&args).arg("--keep-going"))?;
     let args = [&["--workspace"], cargo_options, &selection.rust_arguments()].concat();
-    let rust = run_tests(steps, &args, runner, Faults::Short);
+    let rust = run_tests(steps, &args, runner, FaultTestLength::Short);
     let rust = steps.continue_after(rust).unwrap_or_default();
     let python = python::test_suites(steps, runner, &python::SUITES, selection)?;
     Ok(format!("{python}\n{rust}"))
@@ -204,7 +204,7 @@ fn test_simulator(
     };
     let mut arguments = vec![option, OPTIMISED_PROFILE, "--package", SIMULATOR, "--lib"];
     arguments.extend(selection.rust_arguments());
-    run_tests(steps, &arguments, runner, Faults::Short)
+    run_tests(steps, &arguments, runner, FaultTestLength::Short)
 }
 
 fn test_crate(steps: &mut StepRunner, runner: &Runner, name: &str) -> Result<String, EarlyEnd> {
@@ -216,13 +216,18 @@ fn test_crate(steps: &mut StepRunner, runner: &Runner, name: &str) -> Result<Str
     let mut summaries = Vec::new();
     if package == SIMULATOR {
         summaries.push(test_simulator(steps, runner, TestSelection::All)?);
-    } else if package != EXTENSION {
+    } else if package != PYTHON_EXTENSION {
         if !is_linked_into_muster {
             // Build `muster` first, because the end-to-end and library tests run it.
             build_binary(steps)?;
         }
-        let selection = ["--package", package, "--package", EXTENSION];
-        summaries.push(run_tests(steps, &selection, runner, Faults::Short)?);
+        let selection = ["--package", package, "--package", PYTHON_EXTENSION];
+        summaries.push(run_tests(
+            steps,
+            &selection,
+            runner,
+            FaultTestLength::Short,
+        )?);
     }
     let mut suites = python::SUITES.into_iter();
     if let Some(suite) = suites.find(|suite| suite.package == Some(package)) {
@@ -237,12 +242,17 @@ fn test_crate(steps: &mut StepRunner, runner: &Runner, name: &str) -> Result<Str
         build_binary(steps)?;
         let selection = [
             "--package",
-            PROCESS_TESTS,
+            END_TO_END_PACKAGE,
             "--package",
-            EXTENSION,
+            PYTHON_EXTENSION,
             SMOKE_TESTS,
         ];
-        summaries.push(run_tests(steps, &selection, runner, Faults::Short)?);
+        summaries.push(run_tests(
+            steps,
+            &selection,
+            runner,
+            FaultTestLength::Short,
+        )?);
     }
     Ok(summaries.join("\n"))
 }

@@ -68,7 +68,7 @@ fn introduction(exchange: &Exchange) -> String {
 fn headline_numbers(record: &Record) -> Markup {
     let headline = |number: String, what: &str| Headline {
         number,
-        what: what.to_owned(),
+        label: what.to_owned(),
     };
     let (tasks, counters) = (&record.last_status().tasks, record.counted());
     headlines(&[
@@ -138,7 +138,7 @@ fn replica_paths_chart(exchange: &Exchange) -> Markup {
             accepted. Hot rungs carry a replica over barriers that hold it when \
             it is cold."
             .to_owned(),
-        ranks: rungs.collect(),
+        rank_names: rungs.collect(),
         paths: exchange.paths().to_vec(),
     };
     figure.draw("paths").html()

@@ -15,15 +15,15 @@ pub struct Case {
     /// Paths and contents.
     pub files: Vec<(Vec<u8>, Vec<u8>)>,
     options: Vec<&'static str>,
-    pub for_parallel: Vec<String>,
-    pub for_muster: Vec<String>,
+    pub parallel_command: Vec<String>,
+    pub muster_command: Vec<String>,
     /// The words after the command, such as `::: a b`.
     sources: Vec<Vec<u8>>,
     /// The files that the tasks write.
     pub outputs: Vec<String>,
     /// For a known difference from GNU parallel, the text that Muster's warning or error must
     /// contain.
-    pub difference: Option<&'static str>,
+    pub difference_message: Option<&'static str>,
 }
 
 /// The stems of file names. None contains a backslash, because Muster's `echo` interprets
@@ -170,12 +170,12 @@ impl Case {
         case.files
             .push((b"settings.sh".to_vec(), b"SETTING=7\n".to_vec()));
         let has_files = rng.permille(600);
-        let first = if has_files {
+        let first_arguments = if has_files {
             case.draw_files(&mut rng)
         } else {
             draw_values(&mut rng)
         };
-        let position = case.draw_sources(&mut rng, first);
+        let position = case.draw_sources(&mut rng, first_arguments);
         match rng.below(100) {
             0..5 => case.draw_difference(&mut rng),
             5..25 => {
@@ -186,8 +186,8 @@ impl Case {
                     &PLAIN_COMMANDS[3..]
                 });
                 let command = template.replace('@', position);
-                case.for_muster = command.split(' ').map(str::to_owned).collect();
-                case.for_parallel.clone_from(&case.for_muster);
+                case.muster_command = command.split(' ').map(str::to_owned).collect();
+                case.parallel_command.clone_from(&case.muster_command);
             }
             _ => case.draw_line(&mut rng, has_files.then_some(position)),
         }
@@ -224,22 +224,27 @@ impl Case {
         arguments
     }
 
-    /// Adds random argument sources, in which `first` supplies each task's first argument. Returns
+    /// Adds random argument sources, in which `first_arguments` supplies each task's first argument. Returns
     /// the text that replaces `@` in templates: empty if tasks have one argument, and otherwise
     /// `1`.
-    fn draw_sources(&mut self, rng: &mut Rng, first: Vec<Vec<u8>>) -> &'static str {
+    fn draw_sources(&mut self, rng: &mut Rng, first_arguments: Vec<Vec<u8>>) -> &'static str {
         // Kinds 0 to 4 give each task one argument, from `:::` or from a list file. The others give
         // it two: from the columns of a list file (5 to 7), from `-N 2` (9), or from a second
         // source (8, 10 and 11).
         let kind = rng.below(12);
-        let second = draw_values(rng);
+        let second_arguments = draw_values(rng);
         let paired = |between: &[u8], end: &[u8]| {
-            let pairs = first.iter().zip(second.iter().cycle());
+            let pairs = first_arguments.iter().zip(second_arguments.iter().cycle());
             Vec::from_iter(pairs.flat_map(|(one, other)| [one, between, other, end].concat()))
         };
-        let terminated_by =
-            |end: &[u8]| Vec::from_iter(first.iter().flat_map(|argument| [argument, end].concat()));
-        let (options, list): (&[&str], _) = match kind {
+        let terminated_by = |end: &[u8]| {
+            Vec::from_iter(
+                first_arguments
+                    .iter()
+                    .flat_map(|argument| [argument, end].concat()),
+            )
+        };
+        let (options, list_file): (&[&str], _) = match kind {
             0..3 => (&[], None),
             3 => (&[], Some(terminated_by(b"\n"))),
             4 => (&["-0"], Some(terminated_by(b"\0"))),
@@ -255,18 +260,18 @@ impl Case {
         };
         self.options.extend(options);
         // `-N` is a known difference, for which Muster's message mentions `{1}, {2}`.
-        self.difference = options.contains(&"-N").then_some("{1}, {2}");
-        if let Some(list) = list {
-            self.files.push((b"list".to_vec(), list));
+        self.difference_message = options.contains(&"-N").then_some("{1}, {2}");
+        if let Some(list_file) = list_file {
+            self.files.push((b"list".to_vec(), list_file));
             self.sources.extend([b"::::".to_vec(), b"list".to_vec()]);
         } else {
             self.sources
-                .extend([b":::".to_vec()].into_iter().chain(first));
+                .extend([b":::".to_vec()].into_iter().chain(first_arguments));
         }
         if matches!(kind, 8 | 10 | 11) {
             let separator = if kind == 11 { ":::+" } else { ":::" };
             self.sources
-                .extend([separator.into()].into_iter().chain(second));
+                .extend([separator.into()].into_iter().chain(second_arguments));
         }
         if kind < 5 { "" } else { "1" }
     }
@@ -297,32 +302,36 @@ impl Case {
                 self.outputs.push(output.to_owned());
             }
         }
-        self.for_parallel = vec![line.clone()];
-        self.for_muster = vec![line.clone()];
+        self.parallel_command = vec![line.clone()];
+        self.muster_command = vec![line.clone()];
         if line.contains('{') && rng.permille(150) {
             let shell = *rng.pick(&[
                 "bash -c",
                 "bash --norc -O extglob -c",
                 "bash -uo nounset -c",
             ]);
-            self.for_muster
+            self.muster_command
                 .splice(0..0, shell.split(' ').map(str::to_owned));
         }
     }
 
     fn draw_difference(&mut self, rng: &mut Rng) {
         let (command, message) = *rng.pick(&KNOWN_DIFFERENCES);
-        self.for_muster = vec![command.to_owned()];
-        self.for_parallel.clone_from(&self.for_muster);
-        self.difference = Some(message);
+        self.muster_command = vec![command.to_owned()];
+        self.parallel_command.clone_from(&self.muster_command);
+        self.difference_message = Some(message);
     }
 }
 
 impl fmt::Debug for Case {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let list = self.files.iter().find(|(name, _)| name == b"list");
-        let list = list.map(|(_, contents)| contents.escape_ascii().to_string());
-        write!(f, "{:?}, list: {list:?}", self.arguments(&self.for_muster))
+        let list_file = self.files.iter().find(|(name, _)| name == b"list");
+        let list_file = list_file.map(|(_, contents)| contents.escape_ascii().to_string());
+        write!(
+            f,
+            "{:?}, list: {list_file:?}",
+            self.arguments(&self.muster_command)
+        )
     }
 }
 

@@ -20,7 +20,7 @@ use muster_transport::clock::Clock;
 use super::error::{Error, MUSTER_EMPTY, MUSTER_TIMEOUT, code_of, value_of};
 use super::program::program_dirs;
 use super::result::muster_result;
-use super::task::{Description, muster_task};
+use super::task::{TaggedTask, muster_task};
 use crate::boundary::{catch_panic, in_range, lock, present, without_signals};
 use crate::text::{OwnedText, Text};
 
@@ -267,7 +267,7 @@ impl muster_queue {
         Ok(without_signals(|| self.queue.add_sites(local_workers))?)
     }
 
-    pub fn submit(&self, Description { task, tag }: Description) -> Result<u64, Error> {
+    pub fn submit(&self, TaggedTask { task, tag }: TaggedTask) -> Result<u64, Error> {
         let number = self.queue.state().reserve_number();
         lock(&self.tasks).pending_tags.insert(number, tag);
         task.submit_to(&self.queue, number).inspect_err(|_| {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::error::{Error, code_of};
 use super::queue::muster_queue;
-use super::task::Description;
+use super::task::TaggedTask;
 use crate::boundary::{in_range, present};
 use crate::text::{Text, array};
 
@@ -50,8 +50,8 @@ pub unsafe extern "C" fn muster_run_all(
     }
 }
 
-fn build_task(line: &Text, inputs: &Text, outputs: &Text) -> Result<Description, Error> {
-    let mut task = Description::new(Some(line.required()?));
+fn build_task(line: &Text, inputs: &Text, outputs: &Text) -> Result<TaggedTask, Error> {
+    let mut task = TaggedTask::new(Some(line.required()?));
     for path in inputs.required()?.lines() {
         task.add_input(PathBuf::from(path), None)?;
     }
@@ -62,7 +62,7 @@ fn build_task(line: &Text, inputs: &Text, outputs: &Text) -> Result<Description,
 }
 
 /// Returns the exit codes in the order of the tasks.
-fn run(project: String, tasks: Vec<Description>) -> Result<Vec<c_int>, Error> {
+fn run(project: String, tasks: Vec<TaggedTask>) -> Result<Vec<c_int>, Error> {
     let queue = if project.is_empty() {
         muster_queue::local(0)
     } else {

@@ -16,11 +16,11 @@ use crate::boundary::{lock, present};
 use crate::text::{OwnedText, Text, array};
 
 /// A command with its files and resources. It can be submitted any number of times, to any queue.
-pub struct muster_task(pub Mutex<Description>);
+pub struct muster_task(pub Mutex<TaggedTask>);
 
 /// A task and its tag, a string that is returned with the task's result.
 #[derive(Clone)]
-pub struct Description {
+pub struct TaggedTask {
     pub task: Task,
     pub tag: OwnedText,
 }
@@ -30,7 +30,7 @@ pub struct Description {
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_task_create(line: Text) -> Option<Box<muster_task>> {
     value_of(|| {
-        Ok(Box::new(muster_task(Mutex::new(Description::new(
+        Ok(Box::new(muster_task(Mutex::new(TaggedTask::new(
             line.optional(),
         )))))
     })
@@ -211,9 +211,9 @@ pub extern "C" fn muster_task_set_retries(task: Option<&muster_task>, retries: c
     set_number(task, "retries", retries.into())
 }
 
-impl Description {
-    pub fn new(line: Option<String>) -> Description {
-        Description {
+impl TaggedTask {
+    pub fn new(line: Option<String>) -> TaggedTask {
+        TaggedTask {
             task: line.map(Task::from_line).unwrap_or_default(),
             tag: OwnedText::default(),
         }
@@ -246,7 +246,7 @@ fn sandbox_name(path: &Path, name: Option<String>) -> Result<String, CallError> 
 /// Locks the task, applies `change` to it and returns a `MUSTER_*` error code.
 fn change(
     task: Option<&muster_task>,
-    change: impl FnOnce(&mut Description) -> Result<(), CallError>,
+    change: impl FnOnce(&mut TaggedTask) -> Result<(), CallError>,
 ) -> c_int {
     code_of(|| Ok(change(&mut lock(&present(task)?.0))?))
 }

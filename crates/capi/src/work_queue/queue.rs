@@ -115,7 +115,7 @@ pub unsafe extern "C" fn work_queue_submit(
     queue: Option<&work_queue>,
     task: Option<NonNull<work_queue_task>>,
 ) -> c_int {
-    let id = with("submit", queue, |manager| {
+    let id = with_manager("submit", queue, |manager| {
         let (state, mut pointer) = (&present(queue)?.state, present(task)?);
         // SAFETY: the caller passes a valid task that it owns.
         let task = unsafe { pointer.as_mut() };
@@ -182,7 +182,7 @@ pub extern "C" fn work_queue_enable_process_module(queue: Option<&work_queue>) {
 /// Returns whether all tasks have been returned, or no more can be returned.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_empty(queue: Option<&work_queue>) -> c_int {
-    with("empty", queue, |manager| {
+    with_manager("empty", queue, |manager| {
         Ok(manager.first_task(None).is_none())
     })
     .unwrap_or(true)
@@ -192,7 +192,7 @@ pub extern "C" fn work_queue_empty(queue: Option<&work_queue>) -> c_int {
 /// Returns whether more tasks would keep more workers busy.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_hungry(queue: Option<&work_queue>) -> c_int {
-    (with("hungry", queue, |manager| manager.hungry()) > Some(0)).into()
+    (with_manager("hungry", queue, |manager| manager.hungry()) > Some(0)).into()
 }
 
 /// Returns one of `WORK_QUEUE_TASK_*`. A task that was already returned is reported as unknown.
@@ -201,7 +201,7 @@ pub extern "C" fn work_queue_task_state(
     queue: Option<&work_queue>,
     id: c_int,
 ) -> work_queue_task_state_t {
-    with("task_state", queue, |manager| {
+    with_manager("task_state", queue, |manager| {
         manager.task_state(id.try_into().unwrap_or(0))
     })
     .unwrap_or(0)
@@ -225,7 +225,7 @@ pub extern "C" fn work_queue_cancel_by_tasktag(
     queue: Option<&work_queue>,
     tag: Text,
 ) -> Option<NonNull<work_queue_task>> {
-    let id = with("cancel_by_tasktag", queue, |manager| {
+    let id = with_manager("cancel_by_tasktag", queue, |manager| {
         Ok(manager.first_task(Some(&tag.required()?)))
     })??;
     work_queue_cancel_by_taskid(queue, id.try_into().ok()?)
@@ -236,7 +236,7 @@ pub extern "C" fn work_queue_cancel_by_tasktag(
 pub extern "C" fn work_queue_cancel_oldest(
     queue: Option<&work_queue>,
 ) -> Option<NonNull<work_queue_task>> {
-    let id = with("cancel_oldest", queue, |manager| {
+    let id = with_manager("cancel_oldest", queue, |manager| {
         Ok(manager.first_task(None))
     })??;
     work_queue_cancel_by_taskid(queue, id.try_into().ok()?)
@@ -250,7 +250,7 @@ pub extern "C" fn work_queue_result_str(result: work_queue_result_t) -> *const c
 
 /// Runs the body of the function `work_queue_<name>` with the queue's manager locked. Errors are
 /// reported as in `checked`.
-pub fn with<T>(
+pub fn with_manager<T>(
     name: &str,
     queue: Option<&work_queue>,
     call: impl FnOnce(&mut Manager) -> Result<T, CallError>,

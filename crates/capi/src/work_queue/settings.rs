@@ -1,8 +1,8 @@
 //! The functions of `work_queue.h` that configure a queue.
 //!
 //! The settings are stored in the queue's `Manager`, which implements Work Queue's operations on
-//! top of a Muster master. The helper `with` locks the manager and runs a closure. If the closure
-//! fails, `with` prints the error under the given function name, sets `errno` and returns `None`.
+//! top of a Muster master. The helper `with_manager` locks the manager and runs a closure. If the closure
+//! fails, `with_manager` prints the error under the given function name, sets `errno` and returns `None`.
 
 use std::ffi::{c_char, c_int};
 use std::fs;
@@ -13,7 +13,7 @@ use muster_frontend::work_queue::{Bound, ListenerChange, Manager, limitation};
 
 use super::constants::{work_queue_category_mode_t, work_queue_schedule_t};
 use super::messages::refuse;
-use super::queue::{with, work_queue};
+use super::queue::{with_manager, work_queue};
 use super::resources::rmsummary;
 use crate::boundary::{lock, present, without_signals};
 use crate::text::Text;
@@ -21,13 +21,13 @@ use crate::text::Text;
 /// Returns the queue's name, or NULL. The string is valid until the name changes.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_name(queue: Option<&work_queue>) -> *const c_char {
-    with("name", queue, |_| Ok(lock(&present(queue)?.name).as_ptr())).unwrap_or_default()
+    with_manager("name", queue, |_| Ok(lock(&present(queue)?.name).as_ptr())).unwrap_or_default()
 }
 
 /// Sets the name that workers use to find the queue. Call this before submitting any task.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_specify_name(queue: Option<&work_queue>, name: Text) {
-    with("specify_name", queue, |manager| {
+    with_manager("specify_name", queue, |manager| {
         if let Some(text) = name.optional() {
             restart(manager, ListenerChange::Name(text))?;
             *lock(&present(queue)?.name) = name.copy();
@@ -39,7 +39,7 @@ pub extern "C" fn work_queue_specify_name(queue: Option<&work_queue>, name: Text
 /// Sets the password that workers must have. Call this before submitting any task.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_specify_password(queue: Option<&work_queue>, password: Text) {
-    with("specify_password", queue, |manager| {
+    with_manager("specify_password", queue, |manager| {
         restart(
             manager,
             ListenerChange::Password(present(password.bytes())?.to_vec()),
@@ -53,7 +53,7 @@ pub extern "C" fn work_queue_specify_password_file(
     queue: Option<&work_queue>,
     path: Text,
 ) -> c_int {
-    with("specify_password_file", queue, |manager| {
+    with_manager("specify_password_file", queue, |manager| {
         let path = path.path()?;
         let password = fs::read(&path).map_err(|error| FileError::new(&path, error))?;
         restart(manager, ListenerChange::Password(password))
@@ -69,7 +69,7 @@ pub extern "C" fn work_queue_specify_catalog_server(
     host: Text,
     port: c_int,
 ) {
-    with("specify_catalog_server", queue, |manager| {
+    with_manager("specify_catalog_server", queue, |manager| {
         restart(
             manager,
             ListenerChange::Catalog(format!("{}:{port}", host.required()?)),
@@ -80,7 +80,7 @@ pub extern "C" fn work_queue_specify_catalog_server(
 /// Like `work_queue_specify_catalog_server`, for a comma-separated list of replicas.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_specify_catalog_servers(queue: Option<&work_queue>, addresses: Text) {
-    with("specify_catalog_servers", queue, |manager| {
+    with_manager("specify_catalog_servers", queue, |manager| {
         restart(manager, ListenerChange::Catalog(addresses.required()?))
     });
 }
@@ -88,7 +88,7 @@ pub extern "C" fn work_queue_specify_catalog_servers(queue: Option<&work_queue>,
 /// Writes statistics to a file. Returns 1, or 0 on an error.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_specify_log(queue: Option<&work_queue>, path: Text) -> c_int {
-    with("specify_log", queue, |manager| {
+    with_manager("specify_log", queue, |manager| {
         Ok(manager.logs.open_stats(&path.path()?)?)
     })
     .is_some()
@@ -101,7 +101,7 @@ pub extern "C" fn work_queue_specify_transactions_log(
     queue: Option<&work_queue>,
     path: Text,
 ) -> c_int {
-    with("specify_transactions_log", queue, |manager| {
+    with_manager("specify_transactions_log", queue, |manager| {
         Ok(manager.logs.open_transactions(&path.path()?)?)
     })
     .is_some()
@@ -111,7 +111,7 @@ pub extern "C" fn work_queue_specify_transactions_log(
 /// Makes the id of the next task at least `least`, and returns it.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_specify_min_taskid(queue: Option<&work_queue>, least: c_int) -> c_int {
-    with("specify_min_taskid", queue, |manager| {
+    with_manager("specify_min_taskid", queue, |manager| {
         Ok(manager.raise_next_id(least.into()) as c_int)
     })
     .unwrap_or(0)
@@ -123,7 +123,7 @@ pub extern "C" fn work_queue_specify_algorithm(
     queue: Option<&work_queue>,
     algorithm: work_queue_schedule_t,
 ) {
-    with("specify_algorithm", queue, |manager| {
+    with_manager("specify_algorithm", queue, |manager| {
         manager.settings.set_algorithm(algorithm)
     });
 }
@@ -131,7 +131,7 @@ pub extern "C" fn work_queue_specify_algorithm(
 /// Sets one of `WORK_QUEUE_TASK_ORDER_*`.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_specify_task_order(queue: Option<&work_queue>, order: c_int) {
-    with("specify_task_order", queue, |manager| {
+    with_manager("specify_task_order", queue, |manager| {
         manager.settings.set_task_order(order)
     });
 }
@@ -143,7 +143,7 @@ pub extern "C" fn work_queue_activate_fast_abort(
     queue: Option<&work_queue>,
     multiplier: f64,
 ) -> c_int {
-    with("activate_fast_abort", queue, |manager| {
+    with_manager("activate_fast_abort", queue, |manager| {
         manager.settings.set_fast_abort(None, multiplier);
         Ok(multiplier == 0.0)
     })
@@ -158,7 +158,7 @@ pub extern "C" fn work_queue_activate_fast_abort_category(
     category: Text,
     multiplier: f64,
 ) -> c_int {
-    with("activate_fast_abort_category", queue, |manager| {
+    with_manager("activate_fast_abort_category", queue, |manager| {
         manager
             .settings
             .set_fast_abort(category.optional(), multiplier);
@@ -175,7 +175,7 @@ pub extern "C" fn work_queue_specify_category_mode(
     category: Text,
     mode: work_queue_category_mode_t,
 ) -> c_int {
-    with("specify_category_mode", queue, |manager| {
+    with_manager("specify_category_mode", queue, |manager| {
         manager
             .settings
             .set_mode(category.optional().unwrap_or("default".to_owned()), mode)
@@ -191,7 +191,7 @@ pub extern "C" fn work_queue_specify_category_max_concurrent(
     category: Text,
     most: c_int,
 ) {
-    with("specify_category_max_concurrent", queue, |manager| {
+    with_manager("specify_category_max_concurrent", queue, |manager| {
         category
             .required()
             .map(|name| manager.set_max_concurrent(&name, most.into()))
@@ -277,7 +277,7 @@ pub extern "C" fn work_queue_block_host_with_timeout(
     host: Text,
     seconds: i64,
 ) {
-    with("block_host_with_timeout", queue, |manager| {
+    with_manager("block_host_with_timeout", queue, |manager| {
         manager.listener.block(host.required()?, seconds as f64)
     });
 }
@@ -285,7 +285,7 @@ pub extern "C" fn work_queue_block_host_with_timeout(
 /// Allows tasks to start on a blocked host again.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_unblock_host(queue: Option<&work_queue>, host: Text) {
-    with("unblock_host", queue, |manager| {
+    with_manager("unblock_host", queue, |manager| {
         manager.listener.unblock(Some(&host.required()?))
     });
 }
@@ -293,7 +293,7 @@ pub extern "C" fn work_queue_unblock_host(queue: Option<&work_queue>, host: Text
 /// Unblocks all hosts.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_unblock_all(queue: Option<&work_queue>) {
-    with("unblock_all", queue, |manager| {
+    with_manager("unblock_all", queue, |manager| {
         manager.listener.unblock(None)
     });
 }
@@ -306,7 +306,7 @@ pub extern "C" fn work_queue_specify_draining_by_hostname(
     host: Text,
     drain: c_int,
 ) -> c_int {
-    with("specify_draining_by_hostname", queue, |manager| {
+    with_manager("specify_draining_by_hostname", queue, |manager| {
         let host = host.required()?;
         match drain {
             0 => manager.listener.unblock(Some(&host))?,
@@ -320,7 +320,7 @@ pub extern "C" fn work_queue_specify_draining_by_hostname(
 /// Sets a tuning parameter. Returns 0, or -1 if the name is unknown.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_tune(queue: Option<&work_queue>, name: Text, value: f64) -> c_int {
-    with("tune", queue, |manager| {
+    with_manager("tune", queue, |manager| {
         let name = name.required()?;
         if let Some(reason) = limitation(&name) {
             refuse(&format!("tune({name})"), reason);
@@ -346,7 +346,7 @@ fn set_bound(
     bound: Bound,
     resources: Option<&rmsummary>,
 ) {
-    with(name, queue, |manager| {
+    with_manager(name, queue, |manager| {
         manager.settings.set_bound(
             category,
             bound,

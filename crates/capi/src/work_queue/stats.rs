@@ -8,7 +8,7 @@ use std::ptr;
 use muster_frontend::work_queue::StatsScope;
 use serde::Deserialize;
 
-use super::queue::{with, work_queue};
+use super::queue::{with_manager, work_queue};
 use super::resources::{muster_rmsummary_create, rmsummary};
 use crate::text::{OwnedText, Text};
 
@@ -147,7 +147,7 @@ pub extern "C" fn work_queue_get_stats_category(
 /// "categories".
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_status(queue: Option<&work_queue>, request: Text) -> OwnedText {
-    let status = with("status", queue, |manager| {
+    let status = with_manager("status", queue, |manager| {
         manager.status(&request.required()?)
     });
     status
@@ -159,7 +159,7 @@ pub extern "C" fn work_queue_status(queue: Option<&work_queue>, request: Text) -
 /// The caller must free the summaries and the array.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_workers_summary(queue: Option<&work_queue>) -> *mut *mut rmsummary {
-    let counts = with("workers_summary", queue, |manager| {
+    let counts = with_manager("workers_summary", queue, |manager| {
         manager.workers_by_cores()
     });
     let summaries = counts.into_iter().flatten().map(|(cores, workers)| {
@@ -180,7 +180,7 @@ fn fill(
     stats: Option<&mut MaybeUninit<work_queue_stats>>,
 ) {
     // Convert through JSON, which matches the statistics to the C fields by name.
-    let current_stats = with("get_stats", queue, |manager| {
+    let current_stats = with_manager("get_stats", queue, |manager| {
         Ok(serde_json::from_value(manager.stats(scope)?.to_json()).map_err(io::Error::other)?)
     });
     if let Some(stats) = stats {

@@ -20,7 +20,7 @@ use muster_sim::catalog::world::identity;
 #[derive(Default)]
 struct Fixture {
     directory: Directory,
-    index: u64,
+    log_index: u64,
     seq: u64,
     /// The session number of each client.
     sessions: BTreeMap<Peer, u64>,
@@ -33,10 +33,10 @@ impl Fixture {
         id: Option<CommandId>,
         command: CatalogCommand,
     ) -> CommandReply {
-        self.index += 1;
+        self.log_index += 1;
         let requester = requester.clone();
         self.directory.apply(
-            self.index,
+            self.log_index,
             &Proposal {
                 requester,
                 id,
@@ -67,7 +67,7 @@ impl Fixture {
         self.seq += 1;
         let seq = self.seq;
         let reply = self.apply(requester, Some(CommandId { session, seq }), command);
-        if self.index < 100 {
+        if self.log_index < 100 {
             self.directory.check();
         }
         reply
@@ -443,7 +443,12 @@ fn only_the_owner_can_replace_the_project_that_claims_a_name() {
 }
 
 /// Records the epoch of a master's active process (the primary), and the id of its standby.
-fn set_primary(id: u64, epoch: u32, standby: Option<u64>, expect: u64) -> CatalogCommand {
+fn set_primary(
+    master_id: u64,
+    epoch: u32,
+    standby: Option<u64>,
+    expected_version: u64,
+) -> CatalogCommand {
     let record = muster_proto::catalog::PrimaryRecord {
         project: "fold".to_owned(),
         epoch: Epoch(epoch),
@@ -452,9 +457,9 @@ fn set_primary(id: u64, epoch: u32, standby: Option<u64>, expect: u64) -> Catalo
         standby: standby.map(muster_proto::MirrorId),
     };
     CatalogCommand::SetPrimary {
-        master: MasterId(id),
+        master: MasterId(master_id),
         record,
-        expect,
+        expect: expected_version,
     }
 }
 

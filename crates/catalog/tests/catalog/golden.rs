@@ -208,11 +208,11 @@ fn registrations() -> Vec<(Peer, CatalogCommand)> {
     let invite = samples
         .iter()
         .find(|command| matches!(command, CatalogCommand::Invite { .. }));
-    let first = [(identity(Role::Master, "m1"), project), (user(), invite)];
-    let first = first
+    let sample_commands = [(identity(Role::Master, "m1"), project), (user(), invite)];
+    let sample_commands = sample_commands
         .into_iter()
         .filter_map(|(requester, command)| Some((requester, command?.clone())));
-    first
+    sample_commands
         .chain([
             put(KeyKind::Setting, "a/b", Value::Setting(vec![1, 2])),
             register(KeyKind::Site, "campus", Value::Site(site_info())),

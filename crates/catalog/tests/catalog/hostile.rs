@@ -21,9 +21,9 @@ use muster_sim::catalog::world::{CatalogWorld, identity};
 /// A replica that receives forged messages, with a simulated journal.
 struct Victim {
     node: CatalogReplica,
-    now: u64,
-    lsn: u64,
-    others: Vec<NodeId>,
+    now_us: u64,
+    last_record: u64,
+    peers: Vec<NodeId>,
     /// Real log entries, reused in forged messages.
     entries: Vec<Entry>,
     halted: bool,
@@ -48,9 +48,9 @@ impl Victim {
         let now = world.now;
         Self {
             node,
-            now,
-            lsn,
-            others,
+            now_us: now,
+            last_record: lsn,
+            peers: others,
             entries,
             halted: false,
             sent_count: 0,
@@ -72,19 +72,19 @@ impl Victim {
             last_lsn: Lsn(0),
             compact_entries: 50,
         };
-        victim.node = CatalogReplica::new(Time(victim.now), config, Vec::new())
+        victim.node = CatalogReplica::new(Time(victim.now_us), config, Vec::new())
             .expect("a replica starts from an empty journal");
-        victim.lsn = 0;
+        victim.last_record = 0;
         victim
     }
 
     fn feed(&mut self, input: ReplicaInput) {
         let mut out = Vec::new();
-        self.node.handle(Time(self.now), input, &mut out);
+        self.node.handle(Time(self.now_us), input, &mut out);
         for output in out {
             match output {
                 ReplicaOutput::Record(record) => {
-                    self.lsn += 1;
+                    self.last_record += 1;
                     let mut bytes = Vec::new();
                     record.encode(&mut bytes);
                     assert!(bytes.len() < 16 << 20, "a record fits the journal");
@@ -111,22 +111,22 @@ impl Victim {
             plausible_indexes: plausible,
             term: status.term,
             victim: self.node.id(),
-            others: &self.others,
+            peers: &self.peers,
             entries: &self.entries,
             directory: self.node.directory(),
         };
         let (from, message) = generator.message();
         self.feed(ReplicaInput::Message { from, message });
-        self.now += rng.below(20_000);
+        self.now_us += rng.below(20_000);
         // Interleave ticks, journal syncs and reconnects with the forged messages.
         match rng.below(8) {
             0..=2 => self.feed(ReplicaInput::Tick),
             3 => {
-                let lsn = Lsn(self.lsn - rng.below(3).min(self.lsn));
+                let lsn = Lsn(self.last_record - rng.below(3).min(self.last_record));
                 self.feed(ReplicaInput::Durable { lsn });
             }
             4 if rng.permille(100) => {
-                let node = self.others[0];
+                let node = self.peers[0];
                 self.feed(ReplicaInput::LinkDown { node });
                 let peer = identity(Role::Catalog, "c0");
                 self.feed(ReplicaInput::LinkUp { node, peer });
@@ -134,7 +134,7 @@ impl Victim {
             // Let time pass without messages, so that the replica starts an election.
             5 if rng.permille(300) => {
                 for _ in 0..25 {
-                    self.now += 100_000;
+                    self.now_us += 100_000;
                     self.feed(ReplicaInput::Tick);
                 }
             }
@@ -148,7 +148,7 @@ struct MessageGenerator<'a> {
     plausible_indexes: [u64; 4],
     term: u64,
     victim: NodeId,
-    others: &'a [NodeId],
+    peers: &'a [NodeId],
     entries: &'a [Entry],
     directory: &'a Directory,
 }
@@ -196,7 +196,7 @@ impl MessageGenerator<'_> {
         match self.rng.below(20) {
             0 => NodeId(self.rng.below(3)),
             1 => self.victim,
-            n => self.others[n as usize % self.others.len()],
+            n => self.peers[n as usize % self.peers.len()],
         }
     }
 
@@ -332,7 +332,7 @@ impl MessageGenerator<'_> {
         } else {
             self.index_or_term()
         };
-        let mut nodes: Vec<NodeId> = self.others.to_vec();
+        let mut nodes: Vec<NodeId> = self.peers.to_vec();
         nodes.push(self.victim);
         nodes.sort_unstable();
         let subset = |rng: &mut Rng, permille| {

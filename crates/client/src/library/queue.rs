@@ -34,7 +34,7 @@ struct SharedQueue {
     /// Command lines of the open tasks, by task number.
     open: Mutex<BTreeMap<u64, String>>,
     /// The cores and memory of the worker, if the queue is local.
-    capacity: Option<Resources>,
+    worker_resources: Option<Resources>,
 }
 
 /// The stream returned by [`Queue::outcomes`].
@@ -57,11 +57,11 @@ impl Queue {
     pub async fn local_with(options: LocalOptions) -> Result<Queue, Error> {
         let cores = options.cores.unwrap_or_else(host::cores);
         let handle = unblock(move || start_local(options, cores)).await??;
-        let capacity = Resources {
+        let worker_resources = Resources {
             memory_bytes: host::memory_bytes(),
             ..Resources::cores(cores)
         };
-        Ok(Queue::new(handle, Some(capacity)))
+        Ok(Queue::new(handle, Some(worker_resources)))
     }
 
     /// Connects to a running master, given by the name of its project or as `HOST:PORT`. A name is
@@ -177,17 +177,17 @@ impl Queue {
         Ok(unblock(close).await??)
     }
 
-    fn new(handle: QueueHandle, capacity: Option<Resources>) -> Queue {
+    fn new(handle: QueueHandle, worker_resources: Option<Resources>) -> Queue {
         Queue(Arc::new(SharedQueue {
             handle,
             open: Mutex::default(),
-            capacity,
+            worker_resources,
         }))
     }
 
     pub(crate) fn submit_blocking(&self, task: Task) -> Result<TaskNumber, Error> {
-        if let Some(capacity) = &self.0.capacity {
-            check_fit(&task.options.resources(), capacity)?;
+        if let Some(worker_resources) = &self.0.worker_resources {
+            check_fit(&task.options.resources(), worker_resources)?;
         }
         let handle = &self.0.handle;
         let number = handle.state().reserve_number();

@@ -41,7 +41,7 @@ use muster_frontend::queue::{
 #[must_use = "a task does nothing until it is submitted"]
 pub struct Task {
     /// The command line, if the task is a shell command.
-    line: Option<String>,
+    shell_command: Option<String>,
     pub(super) options: TaskOptions,
     body: NewTask,
     /// The first error from a builder method. It is reported when the task is submitted.
@@ -94,7 +94,7 @@ impl Task {
     /// Returns the command line, formatted for display.
     pub fn command_line(&self) -> String {
         let join_arguments = || self.body.command.join(" ");
-        os_text::display(&self.line.clone().unwrap_or_else(join_arguments)).into_owned()
+        os_text::display(&self.shell_command.clone().unwrap_or_else(join_arguments)).into_owned()
     }
 
     /// Sets an option by name, for example from a configuration file. The value has the same syntax
@@ -431,12 +431,12 @@ impl Task {
         // Skip the shell if the line starts with an absolute path and has no shell syntax, for
         // example `/bin/echo hello`.
         task.body.command = plain_words(&line).unwrap_or_else(|| shell_words(line.clone()));
-        task.line = Some(line);
+        task.shell_command = Some(line);
         task
     }
 
     pub fn add_word(&mut self, word: String) -> Result<(), CallError> {
-        if self.line.is_some() {
+        if self.shell_command.is_some() {
             return Err(CallError::invalid(
                 "a shell command line takes no separate arguments; include them in the command string",
             ));
@@ -523,13 +523,13 @@ impl Task {
             return Err(CallError::Invalid(error));
         }
         if let Some(line) = self
-            .line
+            .shell_command
             .as_ref()
             .filter(|_| !self.options.shell.is_default())
         {
             self.body.command = [self.options.shell.words(), vec![line.clone()]].concat();
         }
-        let program = match &self.line {
+        let program = match &self.shell_command {
             Some(line) => line.split_whitespace().next(),
             None => self.body.command.first().map(String::as_str),
         };

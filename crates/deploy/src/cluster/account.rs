@@ -11,7 +11,7 @@ use crate::defaults::standby_name;
 
 /// Returns one identity (role, site and name) for each role with which this account has joined. The
 /// list is empty for the account that owns the federation's key, which may run any daemon.
-pub fn roles() -> Vec<Peer> {
+pub fn identities() -> Vec<Peer> {
     let roles = joined::host(None)
         .map(|host| host.roles())
         .unwrap_or_default();
@@ -25,7 +25,7 @@ pub fn roles() -> Vec<Peer> {
 /// actual role as the error.
 pub fn may_run(role: Role, site: &str) -> Result<(), Role> {
     let (roles, daemon) = (
-        roles(),
+        identities(),
         Peer {
             role,
             site: site.to_owned(),
@@ -38,7 +38,7 @@ pub fn may_run(role: Role, site: &str) -> Result<(), Role> {
         Some(first)
             if roles
                 .iter()
-                .all(|member| derived_lifetime_ms(member, &daemon).is_none()) =>
+                .all(|identity| derived_lifetime_ms(identity, &daemon).is_none()) =>
         {
             Err(first.role)
         }
@@ -52,22 +52,22 @@ pub fn is_joined_site_only(name: &str) -> Result<bool, CommandError> {
     if site_keys::selected().is_some_and(|site| site.name == name) {
         return Ok(true);
     }
-    let roles = roles();
-    let can_own_projects = |member: &Peer| {
-        matches!(member.role, Role::User | Role::Master) && !belongs_to_site(member, name)
+    let roles = identities();
+    let can_own_projects = |identity: &Peer| {
+        matches!(identity.role, Role::User | Role::Master) && !belongs_to_site(identity, name)
     };
     Ok(roles
         .iter()
-        .any(|member| member.role == Role::Foreman && member.site == name)
+        .any(|identity| identity.role == Role::Foreman && identity.site == name)
         && !roles.iter().any(can_own_projects)
         && !dirs::state()?.join("masters").join(name).exists())
 }
 
-/// Returns whether `member` is a host at `site`, or the standby master that runs there.
-pub fn belongs_to_site(member: &Peer, site: &str) -> bool {
-    match member.role {
-        Role::Foreman | Role::Catalog | Role::Worker => member.site == site,
-        Role::Master => member.name == standby_name(site),
+/// Returns whether `identity` is a host at `site`, or the standby master that runs there.
+pub fn belongs_to_site(identity: &Peer, site: &str) -> bool {
+    match identity.role {
+        Role::Foreman | Role::Catalog | Role::Worker => identity.site == site,
+        Role::Master => identity.name == standby_name(site),
         Role::User | Role::Submitter | Role::Observer => false,
     }
 }

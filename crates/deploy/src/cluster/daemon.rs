@@ -175,7 +175,7 @@ impl Daemon {
     }
 
     /// Points a new service definition at the daemon's separate state directory, if it has one.
-    pub fn place(&self, service: ServiceDefinition) -> ServiceDefinition {
+    pub fn with_state_dir(&self, service: ServiceDefinition) -> ServiceDefinition {
         match &self.separate_state {
             Some(state) => service.with_state(state),
             None => service,
@@ -192,7 +192,7 @@ impl Daemon {
 
     /// Fails if a manually started process holds the lock on the state directory.
     pub fn refuse_manual_start(&self) -> Result<(), CommandError> {
-        if self.whereabouts()? == ServiceLocation::Stopped
+        if self.location()? == ServiceLocation::Stopped
             && let Some(holder) = self.lock_holder()
         {
             let (role, name, holder) = (self.role, self.name.clone(), holder.to_string());
@@ -236,32 +236,32 @@ impl Daemon {
     }
 
     /// Returns where the daemon's service runs.
-    pub fn whereabouts(&self) -> Result<ServiceLocation, CommandError> {
+    pub fn location(&self) -> Result<ServiceLocation, CommandError> {
         self.installed
             .as_ref()
-            .map_or(Ok(ServiceLocation::Stopped), ServiceDefinition::whereabouts)
+            .map_or(Ok(ServiceLocation::Stopped), ServiceDefinition::location)
     }
 
     /// Returns the service's arguments, or nothing if it is not installed.
-    pub fn words(&self) -> &[String] {
+    pub fn arguments(&self) -> &[String] {
         self.installed
             .as_ref()
             .map_or(&[], ServiceDefinition::words)
     }
 
     pub fn has_argument(&self, argument: &str) -> bool {
-        self.words().iter().any(|word| word == argument)
+        self.arguments().iter().any(|word| word == argument)
     }
 
     /// Starts the daemon with the current executable. A new service gets `command`; an existing
     /// service keeps its arguments.
     pub fn start(&self, manager: Manager, command: &[&str]) -> Result<Started, CommandError> {
         let arguments = if self.installed.is_some() {
-            self.words().to_vec()
+            self.arguments().to_vec()
         } else {
             with_listen_option(command)
         };
-        self.converge(manager, &self.definition(&arguments)?)
+        self.ensure_running(manager, &self.definition(&arguments)?)
     }
 
     /// Starts the service with the current executable. Does nothing if it is not installed.
@@ -277,7 +277,7 @@ impl Daemon {
         match &self.installed {
             Some(installed) => installed.with_command(arguments),
             None => Ok(self
-                .place(ServiceDefinition::new(&self.service, arguments)?)
+                .with_state_dir(ServiceDefinition::new(&self.service, arguments)?)
                 .without_directory()),
         }
     }
@@ -285,14 +285,14 @@ impl Daemon {
     /// Starts or restarts the service, unless it is already running as `desired` describes. A
     /// service on another login node is never changed, so the call fails if that service has
     /// different arguments.
-    pub fn converge(
+    pub fn ensure_running(
         &self,
         manager: Manager,
         desired: &ServiceDefinition,
     ) -> Result<Started, CommandError> {
         let role = self.role.to_owned();
-        let change = match self.whereabouts()? {
-            ServiceLocation::Elsewhere(host) if self.words() == desired.words() => {
+        let change = match self.location()? {
+            ServiceLocation::Elsewhere(host) if self.arguments() == desired.words() => {
                 let (address, change) = (
                     desired.last_address().unwrap_or_default(),
                     ServiceChange::LeftOn(host),
@@ -326,7 +326,7 @@ impl Daemon {
         }
         Ok(Started {
             role,
-            address: services::converge(manager, desired)?,
+            address: services::ensure_running(manager, desired)?,
             change,
         })
     }

@@ -10,7 +10,7 @@ use super::batch_system::PoolChoice;
 use super::daemon::Daemon;
 use super::site_plan::{SiteKind, SitePlan};
 use crate::options::offered_data::OfferedDataArgs;
-use crate::options::pool_words::pool_words;
+use crate::options::pool_words::pool_arguments;
 use crate::options::site_options::GivenOptions;
 use crate::pool_site::Site;
 use crate::private_file;
@@ -82,13 +82,13 @@ fn current_options(
 ) -> Result<(PoolChoice, Vec<String>), CommandError> {
     let (kind, mut arguments) = (
         SiteKind::Joined,
-        OfferedDataArgs::data_arguments_in(Daemon::foreman(site)?.words()),
+        OfferedDataArgs::data_arguments_in(Daemon::foreman(site)?.arguments()),
     );
     let pool = kind.main_pool(site, choice)?;
     arguments.extend(
         // Turn the pool's definition back into command-line options.
         pool.iter()
-            .flat_map(|pool| pool_words(pool, kind.overlay())),
+            .flat_map(|pool| pool_arguments(pool, kind.default_overlay())),
     );
     let system = pool.and_then(|pool| PoolChoice::from_str(pool.system.name(), true).ok());
     Ok((system.unwrap_or(PoolChoice::Auto), arguments))

@@ -12,7 +12,7 @@ use muster_proto::text::shell::quote_line;
 use muster_transport::clock::Clock;
 
 use crate::notice::{Notice, notify};
-use crate::pool_site::{INTERVAL, Site, wait_for_removal};
+use crate::pool_site::{POLL_INTERVAL, Site, wait_for_removal};
 use crate::step::{PoolChangeKind, Step};
 use crate::waiting::Waiting;
 
@@ -60,7 +60,7 @@ impl PoolChange {
     pub fn apply(&self, site: &Site, dir: &PoolDir) -> Result<Vec<Step>, CommandError> {
         let set_state_of_existing = |desired| {
             self.existing.clone().map_or(Ok(()), |existing| {
-                dir.define(&Definition {
+                dir.save_definition(&Definition {
                     desired,
                     ..existing
                 })
@@ -78,7 +78,7 @@ impl PoolChange {
             }
             PoolChangeKind::Same | PoolChangeKind::Limits => {}
         }
-        dir.define(&self.target)?;
+        dir.save_definition(&self.target)?;
         // Record that the batch system accepts the pool's jobs.
         dir.mark_trial_passed();
         let description = describe(&self.target);
@@ -128,7 +128,7 @@ fn wait_for_empty_queue(dir: &PoolDir) -> Result<(), CommandError> {
             notify(&Notice::EarlierJobsQueued);
             break;
         }
-        thread::sleep(INTERVAL);
+        thread::sleep(POLL_INTERVAL);
     }
     Ok(())
 }

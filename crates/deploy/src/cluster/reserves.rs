@@ -50,11 +50,13 @@ pub fn set_default_rule(site: &Site) -> Result<Vec<Step>, FileError> {
 /// `status` must have been fetched after that request. `tasks` describes the affected tasks in the
 /// warning.
 pub fn warn_of_unreachable_sites(status: &StatusReply, tasks: &str) {
-    unreached(status).for_each(|reserve| warn_of_site(&reserve.site, tasks));
+    unreachable_reserves(status).for_each(|reserve| warn_of_site(&reserve.site, tasks));
 }
 
 /// Returns the reserves of the sites that do not answer the master.
-pub fn unreached(status: &StatusReply) -> impl Iterator<Item = &muster_proto::wire::ReserveStatus> {
+pub fn unreachable_reserves(
+    status: &StatusReply,
+) -> impl Iterator<Item = &muster_proto::wire::ReserveStatus> {
     status.reserves.iter().filter(|reserve| {
         let is_unresponsive = status.notes.iter().filter_map(|note| note.typed()).any(|note| {
 matches!(&note.kind, NoteKind::NoAnswer { foreman } if foreman.site == reserve.site)

@@ -42,7 +42,7 @@ pub enum SiteKind {
 
 impl SiteKind {
     /// Returns the default of `--overlay`.
-    pub fn overlay(self) -> OverlayName {
+    pub fn default_overlay(self) -> OverlayName {
         match self {
             SiteKind::OfProject => OverlayName::Always,
             SiteKind::Joined => OverlayName::Auto,
@@ -56,7 +56,7 @@ impl SiteKind {
         site: &Site,
         choice: PoolChoice,
     ) -> Result<Option<Definition>, CommandError> {
-        let pools: Vec<Definition> = PoolDir::all(&site.pools())
+        let pools: Vec<Definition> = PoolDir::all(&site.pools_dir())
             .iter()
             .map(PoolDir::definition)
             .collect::<Result<_, _>>()?;
@@ -98,10 +98,10 @@ impl SitePlan {
         let _waiting = Waiting::for_event("the batch system to check the options");
         let site = Site::named(name)?;
         options.data.offers()?;
-        let (foreman, mut data) = (Daemon::foreman(&site)?, options.data.words());
+        let (foreman, mut data) = (Daemon::foreman(&site)?, options.data.to_arguments());
         foreman.refuse_manual_start()?;
         if data.is_empty() {
-            data = OfferedDataArgs::data_arguments_in(foreman.words());
+            data = OfferedDataArgs::data_arguments_in(foreman.arguments());
         } else if kind == SiteKind::OfProject && has_custom_options(&foreman, kind) {
             return Err(ClusterError::OwnService(services::foreman_name(name)).into());
         }
@@ -160,21 +160,21 @@ impl SitePlan {
         };
         let mut desired = options.definition(name, system, &dirs::keys()?)?;
         if !options.has_overlay() {
-            desired.overlay = self.kind.overlay().worker_option();
+            desired.overlay = self.kind.default_overlay().worker_option();
         }
         options.check(&desired).map_err(PoolError::BadOption)?;
         let change = PoolChange::new(existing.filter(|pool| pool.name == name), desired);
         if change.changes_batch_jobs() {
             let check_result = check_with_batch_system(
                 site,
-                &PoolDir::new(&site.pools(), name),
+                &PoolDir::new(&site.pools_dir(), name),
                 change.definition(),
             );
             if !site.state_dir.join("port").exists() {
                 // There is no `port` file, so the foreman has never run. Remove the directories
                 // that the check created, because they would be mistaken for a site. `remove_dir`
                 // leaves non-empty directories alone.
-                fs::remove_dir(site.pools()).ok();
+                fs::remove_dir(site.pools_dir()).ok();
                 fs::remove_dir(&site.state_dir).ok();
             }
             check_result?;
@@ -202,7 +202,7 @@ impl SitePlan {
             steps.push(Step::DataOffered(self.data_arguments.clone()));
         }
         steps.extend(self.apply_pool()?);
-        steps.extend(self.describe_leftovers()?);
+        steps.extend(self.report_old_data_and_pools()?);
         super::joined_site::forget(&self.site)?;
         if manager == Manager::None {
             warn_about_missing_manager();
@@ -212,16 +212,16 @@ impl SitePlan {
     }
 
     /// Reports the data that is no longer offered, and the other pools that keep running.
-    fn describe_leftovers(&self) -> Result<Vec<Step>, CommandError> {
+    fn report_old_data_and_pools(&self) -> Result<Vec<Step>, CommandError> {
         let (mut steps, mut withdrawn) = (
             Vec::new(),
-            OfferedDataArgs::data_arguments_in(self.foreman.words()),
+            OfferedDataArgs::data_arguments_in(self.foreman.arguments()),
         );
         withdrawn.retain(|argument| !self.data_arguments.contains(argument));
         if !withdrawn.is_empty() {
             steps.push(Step::DataWithdrawn(withdrawn));
         }
-        for dir in PoolDir::all(&self.site.pools()) {
+        for dir in PoolDir::all(&self.site.pools_dir()) {
             let name = dir.definition()?.name;
             if self.pool().is_none_or(|planned| planned.name != name) {
                 steps.push(Step::OtherPoolKept(name));
@@ -270,7 +270,7 @@ impl SitePlan {
         if self.kind == SiteKind::OfProject && has_custom_options(foreman, self.kind) {
             return foreman.start_if_installed(manager);
         }
-        let mut arguments = foreman.words().to_vec();
+        let mut arguments = foreman.arguments().to_vec();
         arguments.retain(|argument| !OfferedDataArgs::is_data_argument(argument));
         if !has_custom_options(foreman, self.kind) {
             arguments = with_listen_option(&["foreman", "--site", &self.site.name]);
@@ -287,13 +287,15 @@ impl SitePlan {
         // environment.
         if manager != Manager::Systemd
             && let (Some(installed), ServiceLocation::Process(pid)) =
-                (&foreman.installed, foreman.whereabouts()?)
+                (&foreman.installed, foreman.location()?)
             && environment::lacks_secrets(pid)
         {
-            services::end_process(installed)?;
+            services::stop_process(installed)?;
         }
         warn_about_secrets();
-        Ok(vec![Step::Daemon(foreman.converge(manager, &desired)?)])
+        Ok(vec![Step::Daemon(
+            foreman.ensure_running(manager, &desired)?,
+        )])
     }
 
     fn apply_pool(&self) -> Result<Vec<Step>, CommandError> {
@@ -301,7 +303,7 @@ impl SitePlan {
         if let Some(change) = &self.pool {
             let steps = change.apply(
                 site,
-                &PoolDir::new(&site.pools(), &change.definition().name),
+                &PoolDir::new(&site.pools_dir(), &change.definition().name),
             )?;
             private_file::remove(&marker)?;
             warn_if_loopback(site, change.definition())?;
@@ -310,7 +312,7 @@ impl SitePlan {
         if self.choice == PoolChoice::None {
             private_file::write(&marker, &true)?;
         }
-        let main_pool_dir = PoolDir::new(&site.pools(), &site.name);
+        let main_pool_dir = PoolDir::new(&site.pools_dir(), &site.name);
         if self.kind == SiteKind::OfProject && main_pool_dir.exists() {
             remove_pools(site, &[main_pool_dir])?;
         }
@@ -323,7 +325,7 @@ impl SitePlan {
 /// Returns whether the user has customised the foreman's service with options that `muster up` and
 /// `muster site add` do not generate.
 pub fn has_custom_options(foreman: &Daemon, kind: SiteKind) -> bool {
-    let arguments = foreman.words().iter().map(String::as_str);
+    let arguments = foreman.arguments().iter().map(String::as_str);
     let arguments =
         Vec::from_iter(arguments.filter(|argument| !OfferedDataArgs::is_data_argument(argument)));
     // The patterns are the command lines that `muster up` and `muster site add` generate.

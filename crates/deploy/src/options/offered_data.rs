@@ -51,7 +51,7 @@ impl Diagnostic for InvalidOffer {
 
 impl OfferedDataArgs {
     /// Returns the options as one argument each, with absolute paths.
-    pub fn words(&self) -> Vec<String> {
+    pub fn to_arguments(&self) -> Vec<String> {
         let data = self
             .data
             .iter()
@@ -67,7 +67,7 @@ impl OfferedDataArgs {
         data.chain(writable).chain(remote).collect()
     }
 
-    /// Returns the arguments in `command` that [`OfferedDataArgs::words`] generated.
+    /// Returns the arguments in `command` that [`OfferedDataArgs::to_arguments`] generated.
     pub fn data_arguments_in(command: &[String]) -> Vec<String> {
         command
             .iter()
@@ -76,7 +76,7 @@ impl OfferedDataArgs {
             .collect()
     }
 
-    /// Returns whether `argument` is a data option in the form that [`OfferedDataArgs::words`]
+    /// Returns whether `argument` is a data option in the form that [`OfferedDataArgs::to_arguments`]
     /// generates.
     pub fn is_data_argument(argument: &str) -> bool {
         let option = argument.split_once('=').map(|(option, _)| option);

@@ -16,7 +16,7 @@ pub enum OverlayName {
 }
 
 impl OverlayName {
-    pub fn when(self) -> Overlay {
+    pub fn to_overlay(self) -> Overlay {
         match self {
             OverlayName::Auto => Overlay::Auto,
             OverlayName::Always => Overlay::Always,

@@ -6,7 +6,7 @@ use crate::options::overlay::OverlayName;
 
 /// Returns the pool options that differ from their defaults, as `--name=value`. `default_overlay`
 /// is the default for `--overlay` in the command that will parse them.
-pub fn pool_words(pool: &Definition, default_overlay: OverlayName) -> Vec<String> {
+pub fn pool_arguments(pool: &Definition, default_overlay: OverlayName) -> Vec<String> {
     let default = Definition::new("", "", pool.system.clone());
     let hosts = pool.system.hosts().map(|hosts| hosts.len() as u32);
     let default_max_workers = hosts
@@ -101,7 +101,7 @@ fn flags_and_lists(pool: &Definition, default_overlay: OverlayName) -> Vec<Strin
 }
 
 /// Returns the arguments with which `muster pool add` would recreate `pool` at `site`.
-pub fn pool_add_words(site: &str, pool: &Definition) -> Vec<String> {
+pub fn pool_add_arguments(site: &str, pool: &Definition) -> Vec<String> {
     let mut arguments = vec![pool.system.name().to_owned()];
     if let BatchSystem::Ssh { hosts } = &pool.system {
         arguments.extend(hosts.clone());
@@ -127,7 +127,7 @@ pub fn pool_add_words(site: &str, pool: &Definition) -> Vec<String> {
         );
     }
     arguments.extend([format!("--site={site}"), format!("--name={}", pool.name)]);
-    arguments.extend(pool_words(pool, OverlayName::Auto));
+    arguments.extend(pool_arguments(pool, OverlayName::Auto));
     arguments
 }
 

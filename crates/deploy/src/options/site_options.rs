@@ -181,7 +181,7 @@ mod tests {
 
     use super::*;
     use crate::options::overlay::OverlayName;
-    use crate::options::pool_words::pool_words;
+    use crate::options::pool_words::pool_arguments;
 
     fn options_from(line: &str) -> GivenOptions {
         GivenOptions::from_words(line.split_whitespace().map(str::to_owned))
@@ -213,7 +213,7 @@ mod tests {
         for line in lines {
             let pool = define_pool(&options_from(line));
             assert_eq!(
-                define_pool(&GivenOptions::from_words(pool_words(
+                define_pool(&GivenOptions::from_words(pool_arguments(
                     &pool,
                     OverlayName::Auto
                 ))),

@@ -64,7 +64,7 @@ pub fn run(args: &AgentArgs) -> Result<ExitCode, CommandError> {
         return Err(DaemonError::System(command.exec()).into());
     }
     let site = Site::named(&args.site)?;
-    if let ServiceLocation::Elsewhere(host) = Daemon::foreman(&site)?.whereabouts()? {
+    if let ServiceLocation::Elsewhere(host) = Daemon::foreman(&site)?.location()? {
         if !args.after.contains(&Stage::Hop)
             && hop(args, &host).is_ok_and(|status| status.success())
         {
@@ -107,8 +107,8 @@ fn hop(args: &AgentArgs, host: &str) -> io::Result<std::process::ExitStatus> {
     arguments.extend(args.tunnel.then(|| "--tunnel".to_owned()));
     let forward = args.tunnel_port.map(|port| {
         Forward {
-            far_port: port,
-            near_port: port,
+            remote_port: port,
+            local_port: port,
         }
         .to_string()
     });
@@ -133,10 +133,10 @@ fn serve(site: &Site) -> Result<(), FileError> {
         }
         match request {
             Request::Repair(addresses) => send_result(repair::repair_local_site(site, &addresses)),
-            Request::Check(spec) => send_result(check(site, &spec, &mut responders)),
-            Request::SetUp(spec, tokens) => send(
-                &join(site, &spec, &tokens)
-                    .and_then(|joined| Ok([joined, set_up(site, &spec)?].concat())),
+            Request::Check(wanted) => send_result(check(site, &wanted, &mut responders)),
+            Request::SetUp(wanted, tokens) => send(
+                &join(site, &wanted, &tokens)
+                    .and_then(|joined| Ok([joined, set_up(site, &wanted)?].concat())),
             ),
             Request::ListStandbys => {
                 send_result(adopt_processes(site).and_then(|()| removal::list_standbys(site)))
@@ -161,19 +161,19 @@ fn send(message: &impl Serialize) -> Result<(), FileError> {
 /// that the user's host can test whether the port is reachable.
 fn check(
     site: &Site,
-    spec: &Wanted,
+    wanted: &Wanted,
     responders: &mut Vec<Responder>,
 ) -> Result<Vec<Listening>, CommandError> {
-    keys::check_federation(site, &spec.federation)?;
+    keys::check_federation(site, &wanted.federation)?;
     adopt_processes(site)?;
-    joined_site::plan(site, spec.pool, &spec.options)?;
+    joined_site::plan(site, wanted.pool, &wanted.options)?;
     let mut ports = Vec::new();
     for (option, is_requested, daemon) in [
-        ("--replica", spec.has_replica, Daemon::catalog()?),
+        ("--replica", wanted.has_replica, Daemon::catalog()?),
         (
             "--standby",
-            spec.has_standby,
-            Daemon::master(&spec.project)?,
+            wanted.has_standby,
+            Daemon::master(&wanted.project)?,
         ),
     ] {
         if is_requested && daemon.installed.is_none() {
@@ -214,13 +214,13 @@ fn adopt_processes(site: &Site) -> Result<(), CommandError> {
 
 /// Joins the federation. `tokens` holds `(role, invitation)` pairs. A role is skipped if the
 /// agent's Unix account already has it.
-fn join(site: &Site, spec: &Wanted, tokens: &[(String, String)]) -> Result<Vec<Step>, Failure> {
+fn join(site: &Site, wanted: &Wanted, tokens: &[(String, String)]) -> Result<Vec<Step>, Failure> {
     let _waiting = Waiting::for_event("the site to connect to the federation");
     let (dir, mut steps) = (dirs::keys().map_err(CommandError::from)?, Vec::new());
-    let parents =
+    let saved_addresses =
         || joined::host(None).map(|host| std::collections::BTreeSet::from_iter(host.parents()));
-    let previous_parents = parents();
-    keys::save_site_settings(spec)?;
+    let previous_addresses = saved_addresses();
+    keys::save_site_settings(wanted)?;
     for (role, token) in tokens {
         let token = token
             .parse::<Token>()
@@ -238,7 +238,7 @@ fn join(site: &Site, spec: &Wanted, tokens: &[(String, String)]) -> Result<Vec<S
     // Daemons read the account's keys and addresses only at startup, so stop the daemons that are
     // now out of date. `set_up` starts them again.
     let mut outdated = Vec::new();
-    if !steps.is_empty() || parents() != previous_parents {
+    if !steps.is_empty() || saved_addresses() != previous_addresses {
         outdated.push(Daemon::foreman(site)?);
     }
     if !steps.is_empty() {
@@ -247,19 +247,19 @@ fn join(site: &Site, spec: &Wanted, tokens: &[(String, String)]) -> Result<Vec<S
     outdated
         .iter()
         .flat_map(|daemon| &daemon.installed)
-        .try_for_each(services::end_process)?;
+        .try_for_each(services::stop_process)?;
     Ok(steps)
 }
 
-fn set_up(site: &Site, spec: &Wanted) -> Result<Vec<Step>, CommandError> {
+fn set_up(site: &Site, wanted: &Wanted) -> Result<Vec<Step>, CommandError> {
     crate::services::environment::warn_of_fatal_limits();
     let (manager, project, catalog) = (
         Manager::find_persistent(),
-        &spec.project,
+        &wanted.project,
         Daemon::catalog()?,
     );
     let mut steps = Vec::new();
-    if spec.has_replica || catalog.installed.is_some() {
+    if wanted.has_replica || catalog.installed.is_some() {
         steps.push(Step::Daemon(
             catalog.start(manager, &["catalog", "start", "--site", &site.name])?,
         ));
@@ -268,17 +268,19 @@ fn set_up(site: &Site, spec: &Wanted) -> Result<Vec<Step>, CommandError> {
         steps.extend(standby.start_if_installed(manager)?);
     }
     let master = Daemon::master(project)?;
-    if spec.has_standby && !master.has_argument("--standby") {
+    if wanted.has_standby && !master.has_argument("--standby") {
         steps.push(Step::Daemon(
             master.start(manager, &["master", "--project", project, "--standby"])?,
         ));
     }
     removal::cancel_drain(site)?;
     steps.extend(crate::cluster::reserves::set_default_rule(site)?);
-    steps.extend(joined_site::plan(site, spec.pool, &spec.options)?.apply(
-        manager,
-        Some(project),
-        None,
-    )?);
+    steps.extend(
+        joined_site::plan(site, wanted.pool, &wanted.options)?.apply(
+            manager,
+            Some(project),
+            None,
+        )?,
+    );
     Ok(steps)
 }

@@ -21,10 +21,10 @@ use crate::remote_site::SiteError;
 
 /// Makes this process use the site's own keys, unless the site has joined with the account's keys.
 pub fn select(site: &Site) -> Result<(), CommandError> {
-    let has_joined = account::roles()
+    let joined_with_account_keys = account::identities()
         .iter()
         .any(|member| member.role == Role::Foreman && member.site == site.name);
-    if SiteKeys::find(&site.name).is_some() || !has_joined {
+    if SiteKeys::find(&site.name).is_some() || !joined_with_account_keys {
         // Tasks must not read the account's keys. The site's workers do not know where those keys
         // are, so add the directory to the list of paths that workers hide.
         crate::task_protection::register_hidden_dir(&dirs::keys()?);
@@ -56,9 +56,9 @@ pub fn check_federation(site: &Site, federation: &str) -> Result<(), CommandErro
 
 /// Saves the site's tunnel settings. Also records the host and project names, which later commands
 /// use to find the site's keys.
-pub fn save_site_settings(spec: &Wanted) -> Result<(), CommandError> {
+pub fn save_site_settings(wanted: &Wanted) -> Result<(), CommandError> {
     let keys = dirs::keys()?;
-    match &spec.route {
+    match &wanted.route {
         Some(settings) => private_file::write(&route::settings_file(&keys), settings)?,
         // Keep the settings of a tunnel that this account opens with its own ssh login.
         None if route::read_settings(&keys).is_some_and(|settings| settings.login.is_some()) => {}
@@ -68,8 +68,8 @@ pub fn save_site_settings(spec: &Wanted) -> Result<(), CommandError> {
         let mut description: SiteDescription =
             private_file::read(&site.description_file())?.unwrap_or_default();
         description.host = host_name();
-        if !description.projects.contains(&spec.project) {
-            description.projects.push(spec.project.clone());
+        if !description.projects.contains(&wanted.project) {
+            description.projects.push(wanted.project.clone());
         }
         private_file::write(&site.description_file(), &description)?;
     }

@@ -39,7 +39,7 @@ use crate::step::Step;
 /// that exists nowhere else.
 pub fn list_standbys(site: &Site) -> Result<Vec<Standby>, CommandError> {
     if !site.state_dir.exists()
-        && !account::roles()
+        && !account::identities()
             .iter()
             .any(|member| account::belongs_to_site(member, &site.name))
     {
@@ -62,7 +62,7 @@ pub fn list_standbys(site: &Site) -> Result<Vec<Standby>, CommandError> {
             .into());
         }
         // Leave a running master alone, because restarting a primary would briefly unregister it.
-        if master.whereabouts()? == services::definition::ServiceLocation::Stopped {
+        if master.location()? == services::definition::ServiceLocation::Stopped {
             master.start_if_installed(manager)?;
         }
         standbys.push(Standby {
@@ -85,7 +85,7 @@ fn standby_masters(site: &Site) -> Result<Vec<Daemon>, CommandError> {
 }
 
 fn has_role(site: &Site, role: Role) -> bool {
-    account::roles()
+    account::identities()
         .iter()
         .any(|member| member.role == role && account::belongs_to_site(member, &site.name))
 }
@@ -253,10 +253,10 @@ fn foreman_status(site: &Site) -> Option<StatusReply> {
 
 /// Removes the pools, the foreman and the standbys.
 pub fn remove_services(site: &Site) -> Result<Vec<Step>, CommandError> {
-    let pools = remove_pools(site, &PoolDir::all(&site.pools()))?;
+    let pools = remove_pools(site, &PoolDir::all(&site.pools_dir()))?;
     let mut steps = Vec::from_iter(pools.into_iter().map(Step::PoolRemoved));
     let foreman = Daemon::foreman(site)?;
-    let data = OfferedDataArgs::data_arguments_in(foreman.words());
+    let data = OfferedDataArgs::data_arguments_in(foreman.arguments());
     if !data.is_empty() {
         steps.push(Step::DataLeft(data));
     }
@@ -289,7 +289,7 @@ pub fn remove_replica_and_keys(site: &Site) -> Result<Vec<Step>, CommandError> {
         }
         steps.push(Step::ReplicaRemoved);
     }
-    let roles = account::roles();
+    let roles = account::identities();
     // Delete the site's own key directory. If the site used the account's keys instead, move them
     // to a backup, unless the account has other roles.
     if let Some(identity) = site_keys::selected() {

@@ -122,7 +122,7 @@ fn wait_for_sites(
                     connected.extend(sites.iter().cloned());
                 }
             }
-            let is_expected = |result: &Result<Repaired, String>| {
+            let should_wait_for = |result: &Result<Repaired, String>| {
                 result
                     .as_ref()
                     .map_or(clock.now() < reconnect_deadline, |state| {
@@ -131,7 +131,7 @@ fn wait_for_sites(
             };
             results
                 .iter()
-                .all(|(site, result)| connected.contains(site) || !is_expected(result))
+                .all(|(site, result)| connected.contains(site) || !should_wait_for(result))
                 .then_some(())
         },
     );
@@ -150,7 +150,7 @@ pub(super) fn repair_local_site(
         host.route().is_none() && host.credentials.federation() == current.federation
     }) {
         let (saved_addresses, current_addresses) = (
-            [host.address_texts(), host.replicas()].concat(),
+            [host.unresolved_addresses(), host.replicas()].concat(),
             [current.replicas.clone(), current.masters.clone()].concat(),
         );
         // Update the addresses only if none of the saved ones is still valid, because the foreman
@@ -165,7 +165,7 @@ pub(super) fn repair_local_site(
             Daemon::foreman(site)?
                 .installed
                 .iter()
-                .try_for_each(services::end_process)?;
+                .try_for_each(services::stop_process)?;
         }
     }
     start_services(site)
@@ -181,7 +181,7 @@ pub(super) fn start_services(site: &Site) -> Result<Repaired, CommandError> {
         .chain(Daemon::standbys()?)
     {
         if let Some(service) = &daemon.installed
-            && service.whereabouts()? == ServiceLocation::Stopped
+            && service.location()? == ServiceLocation::Stopped
         {
             launches.push(Manager::find_persistent().install(service)?);
         }

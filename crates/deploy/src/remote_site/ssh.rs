@@ -34,19 +34,19 @@ enum Sharing {
     OwnSocket(String),
 }
 
-/// The argument of `ssh -R`: forwards `far_port` on the remote host to `near_port` on the local
+/// The argument of `ssh -R`: forwards `remote_port` on the remote host to `local_port` on the local
 /// host. Both are loopback ports.
 pub struct Forward {
-    pub far_port: u16,
-    pub near_port: u16,
+    pub remote_port: u16,
+    pub local_port: u16,
 }
 
 impl Forward {
     /// Chooses a random remote port below the ephemeral port range.
-    pub fn from_any_port(near_port: u16) -> Forward {
+    pub fn from_any_port(local_port: u16) -> Forward {
         Forward {
-            far_port: 20_000 + (super::random() % 12_000) as u16,
-            near_port,
+            remote_port: 20_000 + (super::random() % 12_000) as u16,
+            local_port,
         }
     }
 }
@@ -56,7 +56,7 @@ impl fmt::Display for Forward {
         write!(
             f,
             "127.0.0.1:{}:127.0.0.1:{}",
-            self.far_port, self.near_port
+            self.remote_port, self.local_port
         )
     }
 }
@@ -145,7 +145,7 @@ impl Ssh {
                     .args(["-R", &argument]);
                 self.capture_stderr(line)?.contains(&format!(
                     "forwarding failed for listen port {}",
-                    forward.far_port
+                    forward.remote_port
                 ))
             };
             if !is_refused {

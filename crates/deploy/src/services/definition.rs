@@ -187,9 +187,9 @@ impl ServiceDefinition {
     }
 
     /// Waits up to `EXIT_TIMEOUT` for the service's process `pid` to exit. Returns whether it did.
-    pub fn wait_for_end(&self, pid: u32) -> Result<bool, CommandError> {
+    pub fn wait_for_exit(&self, pid: u32) -> Result<bool, CommandError> {
         let mut waited = Duration::ZERO;
-        while self.whereabouts()? == ServiceLocation::Process(pid) {
+        while self.location()? == ServiceLocation::Process(pid) {
             if waited >= EXIT_TIMEOUT {
                 return Ok(false);
             }
@@ -202,7 +202,7 @@ impl ServiceDefinition {
     /// Returns the service's address if it is running and has reported that it is ready.
     pub fn ready_address(&self) -> Option<String> {
         let (pid, address) = service_dir::last_ready(&self.place)?;
-        (self.whereabouts().ok()? == ServiceLocation::Process(pid)).then_some(address)
+        (self.location().ok()? == ServiceLocation::Process(pid)).then_some(address)
     }
 
     /// Returns the address at which the service was last ready.
@@ -213,7 +213,7 @@ impl ServiceDefinition {
     /// Returns whether the service is running as `desired` describes, and its executable has not
     /// been replaced.
     pub fn runs_as(&self, desired: &ServiceDefinition) -> bool {
-        let Ok(ServiceLocation::Process(pid)) = self.whereabouts() else {
+        let Ok(ServiceLocation::Process(pid)) = self.location() else {
             return false;
         };
         // If the executable was replaced, the link ends in "(deleted)" and the comparison fails.
@@ -233,7 +233,7 @@ impl ServiceDefinition {
     }
 
     /// Returns whether and where the service is running.
-    pub fn whereabouts(&self) -> Result<ServiceLocation, CommandError> {
+    pub fn location(&self) -> Result<ServiceLocation, CommandError> {
         if let Some(host) = self.other_host() {
             return Ok(ServiceLocation::Elsewhere(host.to_owned()));
         }

@@ -75,8 +75,7 @@ impl Launch {
                 // Earlier releases do not report readiness, so treat a different executable as
                 // ready once it has run for `SPAWN_TIMEOUT`. Its address is unknown, and is
                 // returned as "".
-                let is_running =
-                    matches!(definition.whereabouts(), Ok(ServiceLocation::Process(_)));
+                let is_running = matches!(definition.location(), Ok(ServiceLocation::Process(_)));
                 return (is_different_executable
                     && is_running
                     && clock.now().since(started) > SPAWN_TIMEOUT)
@@ -103,7 +102,7 @@ impl Launch {
             if let Some(value) = check() {
                 return Ok(value);
             }
-            if self.definition.whereabouts()? != ServiceLocation::Stopped {
+            if self.definition.location()? != ServiceLocation::Stopped {
                 last_seen_running = clock.now();
             }
             let status = self

@@ -25,7 +25,7 @@ pub fn adopt(manager: Manager, address: &str) -> Result<Vec<Step>, CommandError>
     KnownReplicas::write(&dirs::keys()?, &[same_host_address(address).to_string()])?;
     let mut steps = Vec::new();
     for master in definition::of_current_keys()? {
-        let runs_here = matches!(master.whereabouts()?, ServiceLocation::Process(_));
+        let runs_here = matches!(master.location()?, ServiceLocation::Process(_));
         if master.name().starts_with(MASTER_PREFIX) && runs_here && !master.names_catalog() {
             let address = master.last_address();
             // Replacing a service with itself restarts it.

@@ -202,7 +202,7 @@ impl Keeper<'_> {
                 let forward =
                     Forward::from_any_port(legacy_entrance.insert(Entrance::bind().await?).port);
                 self.state.forward = Some(forward.to_string());
-                install::agent_command(&[name, &format!("--tunnel-port={}", forward.far_port)])
+                install::agent_command(&[name, &format!("--tunnel-port={}", forward.remote_port)])
             }
         };
         let mut command = self

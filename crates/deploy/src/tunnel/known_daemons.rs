@@ -39,7 +39,7 @@ pub struct KnownDaemons {
     /// The addresses in the invitation token, while the user is joining.
     pub invitation: Vec<String>,
     /// Addresses from command-line options, or saved by `muster join`.
-    given: Vec<String>,
+    configured: Vec<String>,
     /// The masters on this host, by project name.
     local_masters: BTreeMap<String, SocketAddr>,
     local_replica: Option<SocketAddr>,
@@ -62,7 +62,7 @@ impl KnownDaemons {
                     credentials: user_credentials(location.keys.clone()).ok(),
                     replicas: replicas_of(location).unwrap_or_default(),
                     invitation: Vec::new(),
-                    given: location.address.iter().chain(addresses).cloned().collect(),
+                    configured: location.address.iter().chain(addresses).cloned().collect(),
                     local_masters: projects_here()
                         .unwrap_or_default()
                         .into_iter()
@@ -80,7 +80,7 @@ impl KnownDaemons {
                     route::read_settings(keys).and_then(|settings| settings.login),
                 );
                 KnownDaemons {
-                    given: with_loopback(
+                    configured: with_loopback(
                         host.as_ref().map(|host| host.parents()).unwrap_or_default(),
                     ),
                     // No renewal is needed here, because the user's commands renew this
@@ -112,9 +112,9 @@ impl KnownDaemons {
     /// catalog replicas are included.
     pub fn given(&self, destination: &Destination) -> Vec<String> {
         if matches!(destination, Destination::Project(_)) {
-            self.given.clone()
+            self.configured.clone()
         } else {
-            [&self.given[..], &self.replicas].concat()
+            [&self.configured[..], &self.replicas].concat()
         }
     }
 }

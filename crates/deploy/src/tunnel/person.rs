@@ -42,9 +42,9 @@ pub fn join_through(
     invitation: &[String],
     join: impl FnOnce() -> Result<JoinedHost, CommandError>,
 ) -> Result<JoinedHost, CommandError> {
-    let previous = route::read_settings(keys);
+    let previous_route = route::read_settings(keys);
     if host.is_none()
-        && previous
+        && previous_route
             .as_ref()
             .is_none_or(|settings| settings.login.is_none())
     {
@@ -61,7 +61,7 @@ pub fn join_through(
             }),
         })
     };
-    let attempt = || {
+    let try_join = || {
         save_route(keys, settings(invitation, Vec::new()))?;
         if let Some(host) = host {
             log_in(keys, host)?;
@@ -78,9 +78,9 @@ pub fn join_through(
         save_route(keys, settings(&[], joined::projects(Some(keys))))?;
         Ok(joined)
     };
-    let joined = attempt();
+    let joined = try_join();
     if joined.is_err() {
-        save_route(keys, previous)?;
+        save_route(keys, previous_route)?;
     }
     if (joined.is_err() || host.is_none())
         && let Some(service) = services::find_here(&service_name(keys))?

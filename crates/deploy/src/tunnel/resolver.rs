@@ -36,7 +36,7 @@ pub struct Resolver {
     source: Arc<Source>,
     /// The addresses and credentials that were last read from this host's files.
     known: watch::Sender<Arc<KnownDaemons>>,
-    /// Held while `read_files` refreshes `known`, so that only one read runs at a time.
+    /// Held while `reload_known` refreshes `known`, so that only one read runs at a time.
     read_lock: Arc<tokio::sync::Mutex<()>>,
     clock: Clock,
     state: Mutex<ResolverState>,
@@ -48,12 +48,12 @@ struct ResolverState {
     /// The daemon that a probe found at each address, and the time of the probe.
     probed_peers: BTreeMap<SocketAddr, (Peer, Time)>,
     /// Addresses to which the last connection attempt failed. They are tried last.
-    failed: BTreeSet<SocketAddr>,
+    failed_addresses: BTreeSet<SocketAddr>,
 }
 
 struct CatalogWatch {
     replicas: Vec<String>,
-    since: Time,
+    started_at: Time,
     projects: watch::Receiver<KnownItems>,
     members: watch::Receiver<KnownItems>,
     _tasks: Tasks,
@@ -95,7 +95,7 @@ impl Resolver {
     }
 
     async fn connect(&self, destination: &Destination) -> Option<TcpStream> {
-        self.read_files().await;
+        self.reload_known().await;
         if let Destination::Invited(index) = destination {
             // Skip the probe, because a user who is still joining has no keys with which to
             // identify a daemon.
@@ -137,7 +137,7 @@ impl Resolver {
     /// Connects by address, for tunnels set up by release 0.5. An unknown address is assumed to be
     /// a former address of the local host, so the local daemon with the same port is used.
     pub async fn connect_by_address(&self, requested: SocketAddr) -> Option<TcpStream> {
-        self.read_files().await;
+        self.reload_known().await;
         self.watch_catalog().await;
         let (any_daemon, mut address) = (&Destination::Authority, None);
         for text in [
@@ -160,7 +160,7 @@ impl Resolver {
     }
 
     async fn projects(&self) -> Vec<String> {
-        self.read_files().await;
+        self.reload_known().await;
         self.watch_catalog().await;
         let mut names = BTreeSet::new();
         if let Some(catalog) = &self.state().catalog {
@@ -182,7 +182,7 @@ impl Resolver {
             // Once a project is known, do not wait for a remote address that failed last time.
             let should_skip = !names.is_empty()
                 && !address.ip().is_loopback()
-                && self.state().failed.contains(&address);
+                && self.state().failed_addresses.contains(&address);
             if !should_skip
                 && let Some(peer) = self.identify(address).await
                 && peer.role == Role::Master
@@ -220,7 +220,7 @@ impl Resolver {
     async fn watch_catalog(&self) -> Option<()> {
         let (now, replicas) = (self.clock.now(), self.known().replicas.clone());
         let is_current = |watch: &CatalogWatch| {
-            now.since(watch.since) < WATCH_LIFETIME
+            now.since(watch.started_at) < WATCH_LIFETIME
                 && replicas.iter().any(|text| watch.replicas.contains(text))
         };
         let (mut projects, since) = {
@@ -237,7 +237,7 @@ impl Resolver {
                 };
             }
             let watch = state.catalog.as_ref()?;
-            (watch.projects.clone(), watch.since)
+            (watch.projects.clone(), watch.started_at)
         };
         let remaining =
             FIRST_ANSWER_TIMEOUT.checked_sub(Duration::from_micros(now.since(since).0))?;
@@ -251,7 +251,7 @@ impl Resolver {
     async fn resolve_failed_last(&self, texts: &[String]) -> Vec<SocketAddr> {
         let mut addresses = resolve(texts).await;
         let state = self.state();
-        addresses.sort_by_key(|address| state.failed.contains(address));
+        addresses.sort_by_key(|address| state.failed_addresses.contains(address));
         addresses
     }
 
@@ -272,7 +272,7 @@ impl Resolver {
         )
         .await
         else {
-            self.state().failed.insert(address);
+            self.state().failed_addresses.insert(address);
             return None;
         };
         self.state()
@@ -288,16 +288,16 @@ impl Resolver {
             .and_then(Result::ok);
         let mut state = self.state();
         if socket.is_some() {
-            state.failed.remove(&address);
+            state.failed_addresses.remove(&address);
         } else {
-            state.failed.insert(address);
+            state.failed_addresses.insert(address);
             state.probed_peers.remove(&address);
         }
         socket
     }
 
     /// Reads `known` from disk again. If the disk is slow, the previous value stays in use.
-    async fn read_files(&self) {
+    async fn reload_known(&self) {
         let (source, known) = (Arc::clone(&self.source), self.known.clone());
         let read = async {
             let guard = Arc::clone(&self.read_lock).lock_owned().await;
@@ -338,7 +338,7 @@ impl CatalogWatch {
         });
         CatalogWatch {
             replicas,
-            since: now,
+            started_at: now,
             projects,
             members,
             _tasks: tasks,

@@ -51,7 +51,11 @@ impl CompareFunction {
 
     /// Compares the pairs in a block. Returns the results in the format that [`parse_results`] parses, and
     /// the first failure.
-    pub fn compute(&self, block: &PairBlock, calls: &ChildProcesses) -> (Vec<u8>, Option<String>) {
+    pub fn compute(
+        &self,
+        block: &PairBlock,
+        processes: &ChildProcesses,
+    ) -> (Vec<u8>, Option<String>) {
         let (mut output, mut failure) = (Vec::new(), None);
         for (column, row) in cells(block) {
             let (first, second) = (&self.files[0][column], &self.files[1][row]);
@@ -60,10 +64,10 @@ impl CompareFunction {
                 Some(program) => {
                     let extra_args = self.extra_args.iter().map(AsRef::as_ref);
                     let files = [first.as_os_str(), second.as_os_str()];
-                    calls.call(program, extra_args.chain(files), None)
+                    processes.call(program, extra_args.chain(files), None)
                 }
             };
-            if calls.is_ended() {
+            if processes.is_stopped() {
                 return (output, None);
             }
             match result {

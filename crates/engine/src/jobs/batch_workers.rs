@@ -19,7 +19,7 @@ pub const OPTIONS_RESOURCE: &str = "options-";
 /// batch jobs. A factory stops when its standard input is closed.
 #[derive(Debug)]
 pub struct BatchWorkers {
-    system: String,
+    batch_system: String,
     workers_max: usize,
     common_options: Option<String>,
     master_port: u16,
@@ -29,7 +29,7 @@ pub struct BatchWorkers {
     factories: BTreeMap<Option<String>, Factory>,
     /// Factories that were told to stop and may still be cancelling their batch jobs.
     stopping_processes: Vec<Child>,
-    started_count: u64,
+    factories_started: u64,
 }
 
 #[derive(Debug)]
@@ -52,14 +52,14 @@ impl BatchWorkers {
         master_keys: PathBuf,
     ) -> BatchWorkers {
         BatchWorkers {
-            system: system.to_owned(),
+            batch_system: system.to_owned(),
             workers_max,
             common_options: options.map(str::to_owned),
             master_port,
             master_keys,
             factories: BTreeMap::new(),
             stopping_processes: Vec::new(),
-            started_count: 0,
+            factories_started: 0,
         }
     }
 
@@ -100,7 +100,7 @@ impl BatchWorkers {
             if factory.process.try_wait()?.is_some() {
                 return Err(io::Error::other(format!(
                     "no jobs can be submitted to {}",
-                    self.system
+                    self.batch_system
                 )));
             }
         }
@@ -119,13 +119,13 @@ impl BatchWorkers {
             drop(idle.process.stdin.take());
             self.stopping_processes.push(idle.process);
         }
-        self.started_count += 1;
+        self.factories_started += 1;
         let resource = Counted::from_iter(
-            options.map(|_| (format!("{OPTIONS_RESOURCE}{}", self.started_count), 1)),
+            options.map(|_| (format!("{OPTIONS_RESOURCE}{}", self.factories_started), 1)),
         );
         let job_options = options.map(|options| {
             // HTCondor options are submit file lines, so pass each line with `-append`.
-            if self.system == "condor" && !options.starts_with('-') {
+            if self.batch_system == "condor" && !options.starts_with('-') {
                 Vec::from_iter(
                     options
                         .lines()
@@ -145,7 +145,7 @@ impl BatchWorkers {
             "--fit-tasks",
             "--min-workers=0",
             "-T",
-            &self.system,
+            &self.batch_system,
         ]);
         command.args([
             format!("--max-workers={}", self.workers_max),

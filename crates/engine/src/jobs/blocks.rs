@@ -11,7 +11,7 @@ use muster_proto::diagnostic::CommandError;
 use muster_transport::clock::Clock;
 use rustix::process::Signal;
 
-use super::{ChildProcesses, JobEnd, JobManager, WorkflowJob, WorkflowJobEvent, send_interrupts};
+use super::{ChildProcesses, JobEnd, MasterQueue, WorkflowJob, WorkflowJobEvent, send_interrupts};
 use crate::{Place, Reporter};
 
 /// A local computation. Returns the block's output, and an error message if it is incomplete.
@@ -22,9 +22,9 @@ pub struct Blocks {
     /// Sends each block's number and computation to the local threads.
     compute: Sender<(u64, Compute)>,
     /// The child processes of local blocks. They are stopped when the user interrupts the command.
-    calls: Arc<ChildProcesses>,
+    processes: Arc<ChildProcesses>,
     /// The queue at the master, if blocks run on workers.
-    manager: Option<JobManager>,
+    master_queue: Option<MasterQueue>,
     event_receiver: Receiver<WorkflowJobEvent>,
     running: usize,
     running_max: usize,
@@ -34,7 +34,7 @@ pub struct Blocks {
 pub enum BlockEvent {
     Ended(JobEnd),
     /// No block ended within `EVENT_TIMEOUT`.
-    Nothing,
+    TimedOut,
     /// The user interrupted the command, and all local blocks have stopped.
     Interrupted,
 }
@@ -56,32 +56,32 @@ impl Blocks {
     pub fn open(place: &Place, reporter: &dyn Reporter) -> Result<Blocks, CommandError> {
         let (events, event_receiver) = mpsc::channel();
         send_interrupts(events.clone())?;
-        let manager = place.open_manager(&events, reporter)?;
-        let (compute, blocks) = mpsc::channel();
-        let blocks = Arc::new(Mutex::new(blocks));
-        let calls = Arc::new(ChildProcesses::default());
+        let master_queue = place.open_master_queue(&events, reporter)?;
+        let (compute, block_receiver) = mpsc::channel();
+        let block_receiver = Arc::new(Mutex::new(block_receiver));
+        let processes = Arc::new(ChildProcesses::default());
         let clock = Clock::start();
-        let threads = if manager.is_none() {
+        let threads = if master_queue.is_none() {
             place.max_local
         } else {
             0
         };
         for _ in 0..threads {
-            let (blocks, events) = (Arc::clone(&blocks), events.clone());
-            let calls = Arc::clone(&calls);
+            let (block_receiver, events) = (Arc::clone(&block_receiver), events.clone());
+            let processes = Arc::clone(&processes);
             let thread = thread::Builder::new().name("block".to_owned());
-            let work = move || compute_blocks(&blocks, &calls, clock, &events);
+            let work = move || compute_blocks(&block_receiver, &processes, clock, &events);
             thread.spawn(work).map_err(SystemError)?;
         }
-        let limit = match &manager {
+        let limit = match &master_queue {
             // Keep a block queued for each thread, so that no thread idles.
             None => 2 * threads,
             Some(_) => place.max_remote.unwrap_or(REMOTE_MAX),
         };
         Ok(Blocks {
             compute,
-            calls,
-            manager,
+            processes,
+            master_queue,
             event_receiver,
             running: 0,
             running_max: limit,
@@ -97,7 +97,7 @@ impl Blocks {
 
     /// Returns whether another block can be started.
     pub fn has_room(&self) -> bool {
-        self.running < self.running_max && !self.calls.is_ended()
+        self.running < self.running_max && !self.processes.is_stopped()
     }
 
     /// Queues a block for a local thread.
@@ -112,8 +112,8 @@ impl Blocks {
     /// # Errors
     /// Fails if the job cannot be submitted.
     pub fn submit(&mut self, number: u64, job: WorkflowJob) -> Result<(), CommandError> {
-        if let Some(manager) = &mut self.manager {
-            manager.submit(&WorkflowJob { number, ..job })?;
+        if let Some(master_queue) = &mut self.master_queue {
+            master_queue.submit(&WorkflowJob { number, ..job })?;
             self.running += 1;
         }
         Ok(())
@@ -121,7 +121,7 @@ impl Blocks {
 
     /// Returns whether the user has interrupted the command.
     pub fn is_interrupted(&self) -> bool {
-        self.calls.is_ended()
+        self.processes.is_stopped()
     }
 
     /// Waits for the next event.
@@ -131,31 +131,31 @@ impl Blocks {
     pub fn next(&mut self) -> Result<BlockEvent, CommandError> {
         loop {
             // After an interrupt, wait for local blocks to stop, but not for blocks on workers.
-            if self.calls.is_ended() && (self.running == 0 || self.manager.is_some()) {
+            if self.processes.is_stopped() && (self.running == 0 || self.master_queue.is_some()) {
                 return Ok(BlockEvent::Interrupted);
             }
             match self.event_receiver.recv_timeout(EVENT_TIMEOUT) {
                 Ok(WorkflowJobEvent::Ended(end)) => {
                     self.running -= 1;
-                    if let Some(manager) = &self.manager {
-                        manager.acknowledge(end.task);
+                    if let Some(master_queue) = &self.master_queue {
+                        master_queue.acknowledge(end.task);
                     }
                     return Ok(BlockEvent::Ended(end));
                 }
                 Ok(WorkflowJobEvent::Interrupted) => {
                     // A second interrupt escalates to SIGKILL.
-                    let signal = if self.calls.is_ended() {
+                    let signal = if self.processes.is_stopped() {
                         Signal::KILL
                     } else {
                         Signal::TERM
                     };
-                    self.calls.stop_all(signal);
+                    self.processes.stop_all(signal);
                 }
-                Ok(WorkflowJobEvent::ManagerFailed(error)) => {
+                Ok(WorkflowJobEvent::MasterFailed(error)) => {
                     return Err(error.into());
                 }
                 Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => {
-                    return Ok(BlockEvent::Nothing);
+                    return Ok(BlockEvent::TimedOut);
                 }
             }
         }
@@ -163,21 +163,24 @@ impl Blocks {
 }
 
 fn compute_blocks(
-    blocks: &Mutex<Receiver<(u64, Compute)>>,
-    calls: &ChildProcesses,
+    block_receiver: &Mutex<Receiver<(u64, Compute)>>,
+    processes: &ChildProcesses,
     clock: Clock,
     events: &Sender<WorkflowJobEvent>,
 ) {
     loop {
-        let next = blocks.lock().unwrap_or_else(PoisonError::into_inner).recv();
+        let next = block_receiver
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .recv();
         let Ok((number, compute)) = next else {
             return;
         };
         let start = clock.now();
-        let (stdout, failure) = if calls.is_ended() {
+        let (stdout, failure) = if processes.is_stopped() {
             (Vec::new(), Some("interrupted".to_owned()))
         } else {
-            compute(calls)
+            compute(processes)
         };
         let end = JobEnd {
             has_too_much_output: false,

@@ -44,7 +44,7 @@ impl ChildProcesses {
         let mut child = command.spawn().map_err(format_error)?;
         let pid = Pid::from_child(&child);
         self.lock().push(pid);
-        if self.is_ended() {
+        if self.is_stopped() {
             kill_process_group(pid, Signal::TERM).ok();
         }
         let mut output = Vec::new();
@@ -73,7 +73,7 @@ impl ChildProcesses {
     }
 
     /// Returns whether `stop_all` has been called.
-    pub fn is_ended(&self) -> bool {
+    pub fn is_stopped(&self) -> bool {
         self.is_stopped.load(Ordering::SeqCst)
     }
 

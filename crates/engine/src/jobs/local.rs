@@ -41,7 +41,7 @@ struct Slot {
 struct RunningJob {
     child: Child,
     job: WorkflowJob,
-    directory: Option<TempDir>,
+    sandbox: Option<TempDir>,
     started_at: Time,
 }
 
@@ -99,7 +99,7 @@ impl LocalJobs {
     pub fn start(&mut self, job: WorkflowJob) -> io::Result<u32> {
         let slot = self.slots.iter_mut().find(|slot| slot.running.is_none());
         let slot = slot.ok_or_else(|| io::Error::other("all slots are taken"))?;
-        let directory = job
+        let sandbox = job
             .needs_local_sandbox
             .then(|| create_sandbox(&job))
             .transpose()?;
@@ -109,8 +109,8 @@ impl LocalJobs {
         let variables = job.environment.iter();
         command
             .envs(variables.map(|(name, value)| (name, as_os(&os_text::decode(value)).to_owned())));
-        if let Some(directory) = &directory {
-            command.current_dir(directory.path());
+        if let Some(sandbox) = &sandbox {
+            command.current_dir(sandbox.path());
         }
         command
             .process_group(0)
@@ -124,7 +124,7 @@ impl LocalJobs {
         let started = RunningJob {
             child,
             job,
-            directory,
+            sandbox,
             started_at,
         };
         // Sending cannot fail, because the receiving thread outlives the slot.
@@ -157,18 +157,18 @@ fn as_os(bytes: &[u8]) -> &std::ffi::OsStr {
 /// Creates a sandbox that contains the job's inputs.
 fn create_sandbox(job: &WorkflowJob) -> io::Result<TempDir> {
     let current_dir = std::env::current_dir()?;
-    let directory = tempfile::Builder::new()
+    let sandbox = tempfile::Builder::new()
         .prefix(".makeflow-")
         .tempdir_in(&current_dir)?;
     for input in &job.inputs {
-        let sandbox_path = directory.path().join(&input.sandbox_name);
+        let sandbox_path = sandbox.path().join(&input.sandbox_name);
         create_parent_dir(&sandbox_path)?;
         match &input.source {
             JobSource::Path(path) => {
                 std::os::unix::fs::symlink(current_dir.join(path), sandbox_path)?
             }
             JobSource::Bytes(bytes) => fs::write(sandbox_path, bytes)?,
-            JobSource::Made(_) => {
+            JobSource::OutputOf(_) => {
                 return Err(io::Error::other(format!(
                     "the input {} has not been created yet",
                     input.sandbox_name
@@ -177,9 +177,9 @@ fn create_sandbox(job: &WorkflowJob) -> io::Result<TempDir> {
         }
     }
     for output in &job.outputs {
-        create_parent_dir(&directory.path().join(&output.sandbox_name))?;
+        create_parent_dir(&sandbox.path().join(&output.sandbox_name))?;
     }
-    Ok(directory)
+    Ok(sandbox)
 }
 
 fn create_parent_dir(path: &Path) -> io::Result<()> {
@@ -193,9 +193,9 @@ fn wait(mut running: RunningJob, clock: &Clock, streams: &mut [File; 2]) -> JobE
         Some(limit) => wait_until(&mut running.child, clock, running.started_at + limit),
     };
     let wall = clock.now().since(running.started_at);
-    let missing = collect_outputs(&running);
+    let missing_output_message = collect_outputs(&running);
     let failure = match status {
-        Ok(Some(status)) if status.success() => describe_full_disk().or(missing),
+        Ok(Some(status)) if status.success() => describe_full_disk().or(missing_output_message),
         Ok(Some(status)) => Some(describe_exit(status)),
         Ok(None) => {
             let limit = running.job.wall_max.unwrap_or(wall);
@@ -248,24 +248,25 @@ fn wait_until(child: &mut Child, clock: &Clock, deadline: Time) -> io::Result<Op
 
 /// Moves the outputs out of the sandbox. Returns a message about the first missing output.
 fn collect_outputs(running: &RunningJob) -> Option<String> {
-    let mut missing = None;
+    let mut missing_output_message = None;
     for output in &running.job.outputs {
         let JobSource::Path(destination) = &output.source else {
             continue;
         };
-        if let Some(directory) = &running.directory {
-            let sandbox_path = directory.path().join(&output.sandbox_name);
+        if let Some(sandbox) = &running.sandbox {
+            let sandbox_path = sandbox.path().join(&output.sandbox_name);
             let move_result = fs::symlink_metadata(&sandbox_path)
                 .and_then(|_| create_parent_dir(destination))
                 .and_then(|()| merge_path(&sandbox_path, destination));
             if let Err(error) = move_result {
-                missing.get_or_insert(format!("did not make {}: {error}", output.sandbox_name));
+                missing_output_message
+                    .get_or_insert(format!("did not make {}: {error}", output.sandbox_name));
             }
         } else if fs::symlink_metadata(destination).is_err() {
-            missing.get_or_insert(format!("did not make {}", destination.display()));
+            missing_output_message.get_or_insert(format!("did not make {}", destination.display()));
         }
     }
-    missing
+    missing_output_message
 }
 
 /// Moves a file, or merges a directory's contents into the directory `to`, keeping the other files

@@ -17,7 +17,7 @@ use std::time::Duration;
 use muster_frontend::FileError;
 use muster_frontend::connect::find_master::RECONNECT_TIMEOUT;
 use muster_frontend::describe::sandbox_path::parse_sandbox_path;
-use muster_frontend::describe::task_options::{PassedVariables, select_variables};
+use muster_frontend::describe::task_options::{InheritedVariables, select_variables};
 use muster_frontend::local::local_sites::StopMode;
 use muster_frontend::queue::{
     CallError, EndedTask, InputSource, LocalWorkers, MasterSettings, NewInput, NewOutput, NewTask,
@@ -39,9 +39,9 @@ use super::{JobEnd, JobSource, Skipped, WorkflowJob, WorkflowJobEvent};
 
 /// Where the master is.
 #[derive(Clone, Debug)]
-pub enum ManagerPlace {
+pub enum WorkflowMaster {
     /// In this process, for workers that connect to this address.
-    Here {
+    Embedded {
         listen: SocketAddr,
         project: String,
         /// The catalog replicas to register with.
@@ -58,8 +58,8 @@ pub enum ManagerPlace {
 
 /// A queue of jobs at a master. Dropping it closes the connection and stops an embedded master.
 #[derive(Debug)]
-pub struct JobManager {
-    batch: Option<BatchWorkers>,
+pub struct MasterQueue {
+    batch_workers: Option<BatchWorkers>,
     queue: Arc<QueueHandle>,
     keys: PathBuf,
     /// The task settings that all jobs share. Only the scheduling policy and the hosts to avoid
@@ -67,26 +67,26 @@ pub struct JobManager {
     settings: Template,
 }
 
-impl JobManager {
+impl MasterQueue {
     /// Opens a queue that sends job completions to `events`. `settings` gives the scheduling policy
     /// and the hosts to avoid for all jobs.
     ///
     /// # Errors
     /// Fails if the master cannot start, or cannot be reached.
     pub fn open(
-        place: &ManagerPlace,
+        place: &WorkflowMaster,
         keys: PathBuf,
         settings: Template,
         events: Sender<WorkflowJobEvent>,
-    ) -> Result<JobManager, CommandError> {
+    ) -> Result<MasterQueue, CommandError> {
         let queue = Arc::new(open_queue(place, keys.clone()).map_err(command_error)?);
         let thread_queue = Arc::clone(&queue);
         let thread = thread::Builder::new().name("outcomes".to_owned());
         thread
             .spawn(move || forward_completions(thread_queue.state(), &events))
             .map_err(SystemError)?;
-        Ok(JobManager {
-            batch: None,
+        Ok(MasterQueue {
+            batch_workers: None,
             queue,
             keys,
             settings,
@@ -115,7 +115,7 @@ impl JobManager {
 
     /// Enables starting workers through a batch system whenever jobs are waiting.
     pub fn add_batch_workers(&mut self, system: &str, workers: usize, options: Option<&str>) {
-        self.batch = Some(BatchWorkers::new(
+        self.batch_workers = Some(BatchWorkers::new(
             system,
             workers,
             options,
@@ -126,14 +126,14 @@ impl JobManager {
 
     /// Returns whether a job with these batch options can be submitted now.
     pub fn has_room_for(&self, batch_options: Option<&str>) -> bool {
-        self.batch
+        self.batch_workers
             .as_ref()
             .is_none_or(|batch| batch.has_room_for(batch_options))
     }
 
     /// Records that a job with these batch options has ended.
     pub fn record_job_end(&mut self, batch_options: Option<&str>) {
-        self.batch
+        self.batch_workers
             .iter_mut()
             .for_each(|batch| batch.remove_job(batch_options));
     }
@@ -144,7 +144,7 @@ impl JobManager {
     /// Fails if jobs cannot be submitted.
     pub fn check_batch_workers(&mut self) -> Result<(), CommandError> {
         Ok(self
-            .batch
+            .batch_workers
             .as_mut()
             .map_or(Ok(()), BatchWorkers::check)
             .map_err(SystemError)?)
@@ -185,7 +185,7 @@ impl JobManager {
     /// Fails if one of the job's files cannot be read or has no valid name in the sandbox.
     pub fn submit(&mut self, job: &WorkflowJob) -> Result<Vec<InputFile>, CommandError> {
         let custom_resources = self
-            .batch
+            .batch_workers
             .as_mut()
             .map(|batch| batch.add_job(job.batch_options.as_deref()));
         let task = self.prepare(
@@ -282,7 +282,7 @@ impl JobManager {
         let mut environment = job
             .in_place
             .as_ref()
-            .map_or_else(Vec::new, |_| select_variables(&[], PassedVariables::All));
+            .map_or_else(Vec::new, |_| select_variables(&[], InheritedVariables::All));
         environment.retain(|(name, _)| {
             job.environment
                 .iter()
@@ -325,18 +325,18 @@ impl JobManager {
     }
 }
 
-impl Drop for JobManager {
+impl Drop for MasterQueue {
     fn drop(&mut self) {
         // Stop the batch workers first, while their master is still running.
-        drop(self.batch.take());
+        drop(self.batch_workers.take());
         self.queue.close(StopMode::Kill);
     }
 }
 
-fn open_queue(place: &ManagerPlace, keys: PathBuf) -> Result<QueueHandle, CallError> {
+fn open_queue(place: &WorkflowMaster, keys: PathBuf) -> Result<QueueHandle, CallError> {
     let keys = Some(keys);
     match place {
-        ManagerPlace::Remote { name, catalog } => {
+        WorkflowMaster::Remote { name, catalog } => {
             let remote = RemoteMaster {
                 keys,
                 catalog: Some(catalog.clone()),
@@ -345,7 +345,7 @@ fn open_queue(place: &ManagerPlace, keys: PathBuf) -> Result<QueueHandle, CallEr
             };
             QueueHandle::connect(name, remote, CLIENT_TYPE)
         }
-        ManagerPlace::Here {
+        WorkflowMaster::Embedded {
             listen,
             project,
             catalog,
@@ -369,7 +369,7 @@ fn inputs(job: &WorkflowJob) -> Result<Vec<NewInput>, CommandError> {
         let source = match &input.source {
             JobSource::Bytes(bytes) => InputSource::Bytes(bytes.to_vec().into()),
             JobSource::Path(path) => InputSource::Path(path.clone()),
-            JobSource::Made(_) => continue,
+            JobSource::OutputOf(_) => continue,
         };
         let name = parse_sandbox_name(&input.sandbox_name)?.as_str().to_owned();
         inputs.push(NewInput {
@@ -385,7 +385,7 @@ fn inputs(job: &WorkflowJob) -> Result<Vec<NewInput>, CommandError> {
 fn dependencies(job: &WorkflowJob) -> Result<Vec<Dependency>, CommandError> {
     let mut dependencies = Vec::new();
     for input in &job.inputs {
-        if let JobSource::Made(producer) = input.source {
+        if let JobSource::OutputOf(producer) = input.source {
             // A dependency names a range of tasks, here just the producer. The queue later replaces
             // the queue number with the master's task ID.
             let (first, last) = (
@@ -495,7 +495,7 @@ fn forward_completions(state: &QueueState, events: &Sender<WorkflowJobEvent>) {
             Ok(_) => {}
             Err(failure) => {
                 // Ignore a send error, which means that the command is exiting.
-                events.send(WorkflowJobEvent::ManagerFailed(failure)).ok();
+                events.send(WorkflowJobEvent::MasterFailed(failure)).ok();
                 return;
             }
         }

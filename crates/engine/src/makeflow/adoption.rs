@@ -27,7 +27,7 @@ use muster_workflow::makeflow::up_to_date::RuleStatus;
 use muster_workflow::makeflow::{Rule, RuleFile};
 
 use super::engine::Engine;
-use super::host_files::changed_us;
+use super::host_files::file_modified_us;
 use crate::jobs::WorkflowJob;
 
 /// A task from an earlier run that this run reuses.
@@ -57,14 +57,14 @@ impl Engine<'_> {
             self.is_submitted_to_project[*number as usize] = true;
         }
         self.site_files.adopted = adopted.keys().copied().collect();
-        self.site_files.identities = adopted
+        self.site_files.unfinished_tasks = adopted
             .iter()
             .map(|(rule, entry)| (*rule, entry.task))
             .collect();
         self.skip_unneeded_rules();
         // Plan the submissions first. Whether an output stays at the worker's site depends on where
         // the rules that read it will run.
-        let planned = self.plan_ahead();
+        let planned = self.plan_submissions();
         let jobs = adopted.iter().map(|(number, adopted)| {
             let mut job = WorkflowJob {
                 number: u64::from(*number),
@@ -76,10 +76,10 @@ impl Engine<'_> {
             }
             (job, adopted.task.task)
         });
-        if let Some(manager) = &self.manager {
-            manager.start_recording_ids();
+        if let Some(master_queue) = &self.master_queue {
+            master_queue.start_recording_ids();
             if !adopted.is_empty() {
-                manager.adopt(jobs.collect())?;
+                master_queue.adopt(jobs.collect())?;
             }
         }
         for number in adopted.keys() {
@@ -142,7 +142,10 @@ impl Engine<'_> {
         let shared = sources.iter().map(|input| self.sandbox_name_of(input));
         for name in shared.filter(|name| name.starts_with('/') || job.in_place.is_some()) {
             let bytes = fs::metadata(local_path(name)).map_or(0, |metadata| metadata.len());
-            add(&format!("{name} {bytes} {}", changed_us(name).unwrap_or(0)));
+            add(&format!(
+                "{name} {bytes} {}",
+                file_modified_us(name).unwrap_or(0)
+            ));
         }
         hasher.finalize().to_hex()[..KEY_DIGITS].to_owned()
     }
@@ -169,11 +172,13 @@ impl Engine<'_> {
         let pending = client.pending(&logged_ids).await?.unwrap_or(logged_ids);
         let adopted = self.choose_tasks_to_adopt(logged, &numbering, &pending)?;
         self.replace_logged_tasks(logged, &adopted)?;
-        let kept: TaskSet = adopted
+        let adopted_ids: TaskSet = adopted
             .values()
             .map(|entry| (entry.task.task, entry.task.task))
             .collect();
-        let outdated = pending.ranges().flat_map(|range| kept.absent_in(range));
+        let outdated = pending
+            .ranges()
+            .flat_map(|range| adopted_ids.absent_in(range));
         client.discard(&outdated.collect()).await?;
         let remote = (0..)
             .zip(&self.makeflow.rules)
@@ -196,7 +201,7 @@ impl Engine<'_> {
         pending: &TaskSet,
     ) -> Result<BTreeMap<u32, AdoptedTask>, CommandError> {
         let mut adopted = BTreeMap::new();
-        let last_restored_task = numbering.last_before_copy();
+        let last_task_in_backup = numbering.last_before_copy();
         for number in self.graph.order() {
             let rule = &self.makeflow.rules[number as usize];
             let Some(entry) = logged.get(&fingerprint(self.makeflow, rule)) else {
@@ -211,10 +216,10 @@ impl Engine<'_> {
             // restored from a backup may run A again, and B would then read a different file than
             // the user has. So if B's task comes from the backup, adopt it only together with A's
             // task.
-            let is_restored = Some(task.task) <= last_restored_task;
+            let is_from_backup = Some(task.task) <= last_task_in_backup;
             let is_producer_unchanged = |producer: &u32| {
                 let has_run = self.statuses[*producer as usize] != RuleStatus::Outdated;
-                adopted.contains_key(producer) || !is_restored && has_run
+                adopted.contains_key(producer) || !is_from_backup && has_run
             };
             if self.schedule.is_waiting(number)
                 && !rule.is_local
@@ -231,7 +236,9 @@ impl Engine<'_> {
 
     /// Returns a rule's current key, or `None` if the rule has changed since its task was logged.
     fn unchanged_key(&self, number: u32, entry: &RuleTask) -> Result<Option<String>, CommandError> {
-        let (rule, Some(manager)) = (&self.makeflow.rules[number as usize], &self.manager) else {
+        let (rule, Some(master_queue)) =
+            (&self.makeflow.rules[number as usize], &self.master_queue)
+        else {
             return Ok(None);
         };
         let sources = rule.inputs.iter().filter(|input| self.is_source(input));
@@ -248,9 +255,9 @@ impl Engine<'_> {
             });
             job.inputs.splice(0..0, self.job_files(&sources, false));
         }
-        let key = self.task_key(rule, &job, &manager.hash_inputs(&job)?);
+        let key = self.task_key(rule, &job, &master_queue.hash_inputs(&job)?);
         let predates_task = |input| {
-            changed_us(self.makeflow.name(input))
+            file_modified_us(self.makeflow.name(input))
                 .is_some_and(|modified_us| modified_us <= entry.at_us)
         };
         let is_unchanged = match &entry.key {

@@ -55,18 +55,18 @@ pub fn clean(options: &MakeflowOptions, scope: CleanWhat) -> Result<usize, Comma
     if scope == CleanWhat::All && !is_too_deep(makeflow, nesting.depth()) {
         clean_nested(makeflow, &nesting)?;
     }
-    let mut is_needed = vec![false; makeflow.files.len()];
+    let mut is_intermediate_file = vec![false; makeflow.files.len()];
     for input in makeflow.rules.iter().flat_map(|rule| &rule.inputs) {
-        is_needed[input.file as usize] = true;
+        is_intermediate_file[input.file as usize] = true;
     }
     // A declared output of the whole workflow is never an intermediate file.
     for output in makeflow.outputs.iter().flatten() {
-        is_needed[*output as usize] = false;
+        is_intermediate_file[*output as usize] = false;
     }
-    let mut count = 0;
+    let mut removed_count = 0;
     for (number, rule) in makeflow.rules.iter().enumerate() {
         for output in &rule.outputs {
-            let is_intermediate = is_needed[output.file as usize];
+            let is_intermediate = is_intermediate_file[output.file as usize];
             let is_selected = match scope {
                 CleanWhat::All => true,
                 CleanWhat::Outputs => !is_intermediate,
@@ -74,7 +74,7 @@ pub fn clean(options: &MakeflowOptions, scope: CleanWhat) -> Result<usize, Comma
                 CleanWhat::Cache => false,
             };
             if is_selected && graph.producer_of(makeflow, output.file).is_some() {
-                count += usize::from(remove(&local_path(makeflow.name(output)))?);
+                removed_count += usize::from(remove(&local_path(makeflow.name(output)))?);
             }
         }
         if scope == CleanWhat::All {
@@ -84,7 +84,7 @@ pub fn clean(options: &MakeflowOptions, scope: CleanWhat) -> Result<usize, Comma
     if scope == CleanWhat::All {
         remove_log(log)?;
     }
-    Ok(count)
+    Ok(removed_count)
 }
 
 /// Cleans each nested workflow whose file exists, by running it with `--clean=all`.
@@ -130,7 +130,7 @@ fn remove_log(path: &Path) -> Result<(), FileError> {
     let unfinished = logged
         .tasks
         .into_iter()
-        .filter(|(rule, _)| !logged.finished.contains(rule));
+        .filter(|(rule, _)| !logged.finished_tasks.contains(rule));
     let key = Some("cleaned".to_owned());
     let lines: String = unfinished
         .map(|(rule, task)| {

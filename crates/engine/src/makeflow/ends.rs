@@ -27,8 +27,8 @@ impl Engine<'_> {
         self.release_resources(number);
         // If a worker cannot see the user's directory, Muster cancels the waiting jobs that were to
         // run there ("in place"). Start such a rule again, now in a sandbox.
-        let was_withdrawn = end.is_cancelled && running.is_in_place && !self.has_project();
-        if let Some(skipped) = end.skipped.or(was_withdrawn.then_some(Skipped::Delivered)) {
+        let needs_sandbox = end.is_cancelled && running.is_in_place && !self.has_project();
+        if let Some(skipped) = end.skipped.or(needs_sandbox.then_some(Skipped::Delivered)) {
             self.skip(number, skipped);
             return self.log_change(number, RuleState::Waiting);
         }
@@ -117,11 +117,11 @@ impl Engine<'_> {
     fn release_resources(&mut self, number: u32) {
         let rule = &self.makeflow.rules[number as usize];
         let options = self.batch_options(rule);
-        if let Some(manager) = self.manager.as_mut().filter(|_| !rule.is_local) {
+        if let Some(master_queue) = self.master_queue.as_mut().filter(|_| !rule.is_local) {
             self.remote_job_count -= 1;
-            manager.record_job_end(options.as_deref());
+            master_queue.record_job_end(options.as_deref());
         } else {
-            self.local.free(number.into());
+            self.local_jobs.free(number.into());
             self.load.remove(&self.makeflow.resources(rule));
         }
     }

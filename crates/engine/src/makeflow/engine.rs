@@ -27,7 +27,7 @@ use super::shared_directory::SharedDirectory;
 use super::site_files::SiteFiles;
 use super::starts::RunningRule;
 use crate::Reporter;
-use crate::jobs::{JobManager, LocalJobs, WorkflowJobEvent};
+use crate::jobs::{LocalJobs, MasterQueue, WorkflowJobEvent};
 
 /// The state of one pass over a workflow.
 pub struct Engine<'a> {
@@ -50,9 +50,9 @@ pub struct Engine<'a> {
     pub has_batch_options: bool,
     /// How many rules start each nested workflow.
     pub nested_uses: NestedUses<'a>,
-    pub local: LocalJobs,
+    pub local_jobs: LocalJobs,
     /// The queue at the master, or `None` if no rule runs on workers.
-    pub manager: Option<JobManager>,
+    pub master_queue: Option<MasterQueue>,
     pub events: Receiver<WorkflowJobEvent>,
     /// The number of times that each rule has failed.
     pub failure_counts: Vec<u16>,
@@ -77,9 +77,9 @@ pub struct Engine<'a> {
 impl Engine<'_> {
     /// Runs all rules that can run. Returns `None` if another pass is needed.
     pub fn run(mut self) -> Result<Option<ExitCode>, CommandError> {
-        let [_, _, done, _] = self.schedule.counts();
+        let [_, _, complete, _] = self.schedule.counts();
         let total = self.makeflow.rules.len();
-        if done == total {
+        if complete == total {
             if self.invalidate_changed_rules()? {
                 return Ok(None);
             }
@@ -90,9 +90,9 @@ impl Engine<'_> {
             self.log.end("COMPLETED")?;
             return Ok(Some(ExitCode::Success));
         }
-        if done > 0 {
+        if complete > 0 {
             self.reporter.message(&format!(
-                "resuming: {done} of {total} rules are already complete"
+                "resuming: {complete} of {total} rules are already complete"
             ));
         }
         // Reuse the tasks that an interrupted run left at the master.
@@ -100,7 +100,7 @@ impl Engine<'_> {
         loop {
             self.start_ready()?;
             self.log_task_ids()?;
-            if self.local.running() + self.remote_job_count == 0 {
+            if self.local_jobs.running() + self.remote_job_count == 0 {
                 return if self.invalidate_changed_rules()? {
                     Ok(None)
                 } else {
@@ -113,7 +113,7 @@ impl Engine<'_> {
                     let is_too_deep =
                         end.failure.is_some() && Nesting::has_too_deep_error(&end.stderr);
                     if is_too_deep {
-                        self.local.free(end.number);
+                        self.local_jobs.free(end.number);
                     } else {
                         self.handle_job_end(end)?;
                     }
@@ -127,7 +127,7 @@ impl Engine<'_> {
                     }
                 }
                 Ok(WorkflowJobEvent::Interrupted) => return self.interrupt().map(Some),
-                Ok(WorkflowJobEvent::ManagerFailed(error)) => {
+                Ok(WorkflowJobEvent::MasterFailed(error)) => {
                     self.log.end("ABORTED")?;
                     return Err(error.into());
                 }
@@ -141,7 +141,7 @@ impl Engine<'_> {
 
     /// Returns whether a rule runs as a local process.
     pub fn is_local(&self, number: u32) -> bool {
-        self.manager.is_none() || self.makeflow.rules[number as usize].is_local
+        self.master_queue.is_none() || self.makeflow.rules[number as usize].is_local
     }
 
     /// Returns the numbers of waiting, running, complete, failed and aborted rules.
@@ -211,19 +211,19 @@ impl Engine<'_> {
     /// Sends SIGTERM to local jobs, then SIGKILL after `GRACE` or another interrupt.
     fn stop_local_jobs(&mut self) {
         self.reporter.clear_progress();
-        self.local.signal(Signal::TERM);
+        self.local_jobs.signal(Signal::TERM);
         let mut signal = Signal::TERM;
-        while self.local.running() > 0 {
+        while self.local_jobs.running() > 0 {
             match self.events.recv_timeout(GRACE) {
-                Ok(WorkflowJobEvent::Ended(end)) => self.local.free(end.number),
-                Ok(WorkflowJobEvent::ManagerFailed(_)) => {}
+                Ok(WorkflowJobEvent::Ended(end)) => self.local_jobs.free(end.number),
+                Ok(WorkflowJobEvent::MasterFailed(_)) => {}
                 Ok(WorkflowJobEvent::Interrupted)
                 | Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => {
                     if signal == Signal::KILL {
                         break;
                     }
                     signal = Signal::KILL;
-                    self.local.signal(signal);
+                    self.local_jobs.signal(signal);
                 }
             }
         }
@@ -234,7 +234,7 @@ impl Engine<'_> {
         if !self.has_project() {
             // The master runs inside this process, so dropping its queue kills the rules on
             // workers.
-            self.manager = None;
+            self.master_queue = None;
         }
         let local = self
             .running

@@ -110,7 +110,7 @@ impl FileLog {
         std::mem::take(&mut self.site_tasks)
     }
 
-    /// Logs a rule's state change, followed by `extra_lines`. For a running local rule, `job` is
+    /// Logs a rule's state change, followed by `extra_lines`. For a running local rule, `pid` is
     /// its PID. `counts` holds the numbers of waiting, running, complete, failed and aborted rules.
     ///
     /// # Errors
@@ -119,11 +119,11 @@ impl FileLog {
         &mut self,
         rule: u32,
         state: RuleState,
-        job: u64,
+        pid: u64,
         counts: [usize; 5],
         extra_lines: &str,
     ) -> Result<(), FileError> {
-        self.write(&(log::line(now_us(), rule, state, job, counts) + extra_lines))
+        self.write(&(log::line(now_us(), rule, state, pid, counts) + extra_lines))
     }
 
     /// Returns the log line that records a file's removal, which is file state 4 in Makeflow's
@@ -157,9 +157,9 @@ pub fn now_us() -> u64 {
 
 /// Kills the rule processes left by a killed run.
 fn kill_orphaned_jobs(makeflow: &Makeflow, logged: &Logged, nesting: &Nesting) {
-    for (rule, job) in &logged.running {
+    for (rule, logged_pid) in &logged.running {
         let read_proc_file =
-            |name: &str| fs::read(format!("/proc/{job}/{name}")).unwrap_or_default();
+            |name: &str| fs::read(format!("/proc/{logged_pid}/{name}")).unwrap_or_default();
         // The PID may have been reused, so check that the process has the environment variable that
         // this workflow sets for its rules. Earlier releases did not set it, so also accept a
         // matching command line.
@@ -171,7 +171,7 @@ fn kill_orphaned_jobs(makeflow: &Makeflow, logged: &Logged, nesting: &Nesting) {
             nesting.is_own_rule_process(&read_proc_file("environ"))
                 || Some(read_proc_file("cmdline")) == expected_cmdline
         };
-        let process = i32::try_from(*job).ok().and_then(Pid::from_raw);
+        let process = i32::try_from(*logged_pid).ok().and_then(Pid::from_raw);
         if let Some(process) =
             process.filter(|pid| is_rule_process() && getpgid(Some(*pid)) == Ok(*pid))
         {

@@ -96,7 +96,7 @@ pub fn entries_below(directory: &str, filter: impl FnMut(&str) -> bool) -> Vec<(
 }
 
 /// Returns a file's modification time in microseconds since 1970.
-pub fn changed_us(name: &str) -> Option<u64> {
+pub fn file_modified_us(name: &str) -> Option<u64> {
     modified_us(&fs::metadata(local_path(name)).ok()?)
 }
 
@@ -117,8 +117,8 @@ pub fn state_of(stat: &Metadata) -> FileState {
 /// workflow generates. Follows symbolic links, and visits each directory once.
 fn directory_state(root: &str, generated: &GeneratedFiles<'_>) -> DirectoryState {
     let mut state = DirectoryState::default();
-    let (mut seen, mut pending) = (BTreeSet::new(), vec![plain_name(root).to_owned()]);
-    let (mut last_change_us, mut has_generated_files) = (0, false);
+    let (mut visited_inodes, mut pending) = (BTreeSet::new(), vec![plain_name(root).to_owned()]);
+    let (mut latest_ctime_us, mut has_generated_files) = (0, false);
     while let Some(name) = pending.pop() {
         let path = local_path(&name);
         let Ok(link_stat) = fs::symlink_metadata(&path) else {
@@ -134,11 +134,11 @@ fn directory_state(root: &str, generated: &GeneratedFiles<'_>) -> DirectoryState
             has_generated_files = true;
             continue;
         }
-        last_change_us = last_change_us
-            .max(inode_changed_us(&link_stat))
-            .max(inode_changed_us(stat));
+        latest_ctime_us = latest_ctime_us
+            .max(ctime_us(&link_stat))
+            .max(ctime_us(stat));
         let mut children = Vec::new();
-        if stat.is_dir() && seen.insert(inode) {
+        if stat.is_dir() && visited_inodes.insert(inode) {
             let entries = fs::read_dir(&path).into_iter().flatten().flatten();
             children.extend(
                 entries.map(|entry| {
@@ -170,10 +170,10 @@ fn directory_state(root: &str, generated: &GeneratedFiles<'_>) -> DirectoryState
     }
     // The ctime (inode change time) of a directory also advances when the workflow writes a file
     // there. So report it only if the tree has no generated files.
-    state.changed_us = (!has_generated_files).then_some(last_change_us);
+    state.changed_us = (!has_generated_files).then_some(latest_ctime_us);
     state
 }
 
-fn inode_changed_us(stat: &Metadata) -> u64 {
+fn ctime_us(stat: &Metadata) -> u64 {
     u64::try_from(stat.ctime() * 1_000_000 + stat.ctime_nsec() / 1_000).unwrap_or(0)
 }

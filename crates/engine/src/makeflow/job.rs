@@ -100,7 +100,7 @@ impl Engine<'_> {
             let sources = rule.inputs.iter().filter_map(|input| {
                 let sandbox_name = input.sandbox_name.as_deref();
                 let sandbox_name = sandbox_name.unwrap_or_else(|| self.makeflow.name(input));
-                Some((sandbox_name, self.source_at_project(input)?))
+                Some((sandbox_name, self.producing_job(input)?))
             });
             for (sandbox_name, source) in sources {
                 let inputs = job.inputs.iter_mut();
@@ -224,46 +224,51 @@ impl Engine<'_> {
     /// The setup deletes outputs that a lost attempt left behind. It also removes the sandbox
     /// directories that the rule expects to create itself. The checks verify afterwards that the
     /// outputs outside a sandbox exist. In a check, `! echo` prints a message and fails.
-    pub fn guarded_command(&self, number: u32, command: &str, running: &RunningRule<'_>) -> String {
-        let (mut prefix, mut suffix) = (String::new(), String::new());
+    pub fn guarded_command(
+        &self,
+        number: u32,
+        command: &str,
+        placement: &RunningRule<'_>,
+    ) -> String {
+        let (mut setup, mut checks) = (String::new(), String::new());
         for output in &self.makeflow.rules[number as usize].outputs {
             let name = output
                 .sandbox_name
                 .as_deref()
                 .unwrap_or_else(|| self.makeflow.name(output));
             let quoted = quote(name);
-            if !self.is_local(number) && (running.is_in_place || name.starts_with('/')) {
+            if !self.is_local(number) && (placement.is_in_place || name.starts_with('/')) {
                 let is_new = self.outputs.owns_everything_at(number, name)
                     && local_path(name).symlink_metadata().is_err();
                 // Delete recursively only in the user's directory. Another path may exist only on
                 // the worker, where this process cannot check its contents.
-                let flags = if running.is_in_place { "-rf" } else { "-f" };
-                prefix += &if is_new {
+                let flags = if placement.is_in_place { "-rf" } else { "-f" };
+                setup += &if is_new {
                     format!("rm {flags} -- {quoted} 2> /dev/null; ")
                 } else {
                     String::new()
                 };
-                suffix += &format!(
+                checks += &format!(
                     " && {{ [ -e {quoted} ] || [ -L {quoted} ] || ! echo did not make {quoted} >&2; }}"
                 );
             }
             if self.options.refuses_empty_outputs {
                 // Fail if the output is empty.
-                suffix += &format!(" && {{ [ -s {quoted} ] || ! echo left {quoted} empty >&2; }}");
+                checks += &format!(" && {{ [ -s {quoted} ] || ! echo left {quoted} empty >&2; }}");
             }
             let rule_dirs = directories_above(name)
-                .skip_while(|directory| !running.dirs_left_to_rule.contains(directory));
-            for directory in Vec::from_iter(rule_dirs.filter(|_| running.has_sandbox))
+                .skip_while(|directory| !placement.dirs_left_to_rule.contains(directory));
+            for directory in Vec::from_iter(rule_dirs.filter(|_| placement.has_sandbox))
                 .into_iter()
                 .rev()
             {
-                prefix += &format!("rmdir -- {} 2> /dev/null; ", quote(directory));
+                setup += &format!("rmdir -- {} 2> /dev/null; ", quote(directory));
             }
         }
-        if prefix.is_empty() && suffix.is_empty() {
+        if setup.is_empty() && checks.is_empty() {
             return command.to_owned();
         }
-        format!("{prefix}/bin/sh -c {}{suffix}", quote(command))
+        format!("{setup}/bin/sh -c {}{checks}", quote(command))
     }
 
     /// Converts a rule's files to job files.

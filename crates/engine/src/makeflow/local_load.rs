@@ -77,22 +77,22 @@ mod tests {
                 })
                 .count()
         };
-        let plain = rule(None, None);
-        assert_eq!(count_concurrent(plain, plain), 10);
+        let no_request = rule(None, None);
+        assert_eq!(count_concurrent(no_request, no_request), 10);
         assert_eq!(
             count_concurrent(rule(Some(2), None), rule(Some(2), None)),
             2
         );
         // Once a rule requests cores, each other rule counts as one core: 2 + 1 + 1 fill the host.
-        assert_eq!(count_concurrent(rule(Some(2), None), plain), 3);
+        assert_eq!(count_concurrent(rule(Some(2), None), no_request), 3);
         assert_eq!(
             count_concurrent(rule(None, Some(300)), rule(None, Some(300))),
             3
         );
         assert_eq!(
             (
-                count_concurrent(rule(Some(64), None), plain),
-                count_concurrent(rule(None, Some(5_000)), plain)
+                count_concurrent(rule(Some(64), None), no_request),
+                count_concurrent(rule(None, Some(5_000)), no_request)
             ),
             (1, 1)
         );

@@ -5,10 +5,10 @@
 //! directory `out` already contains `out/old`, and the rule writes `out/new`. While the rule runs,
 //! `names` lists what was there before (`out/old`), and the rule owns everything else. When the
 //! rule ends, `names` is replaced by what it owns (`out/new`), and `owns_only_names` is set. In
-//! both states, `Owned::has` says whether the rule owns a path.
+//! both states, `Owned::owns` says whether the rule owns a path.
 //!
-//! A rule may also own parent directories of an output, which `levels` counts. For example, if the
-//! rule for `a/b/out` creates `a/b`, then `levels` is 1 and `a/b` is called the output's root.
+//! A rule may also own parent directories of an output, which `parent_dir_count` counts. For example, if the
+//! rule for `a/b/out` creates `a/b`, then `parent_dir_count` is 1 and `a/b` is called the output's root.
 //!
 //! A directory that a rule created may since have gained unrelated files. These files are moved
 //! aside while the rule runs again, so that the rule's `mkdir` succeeds, and are restored
@@ -74,14 +74,16 @@ impl<'a> Outputs<'a> {
                 .ok()
                 .and_then(|time| time.duration_since(UNIX_EPOCH).ok());
             let created_us = created.and_then(|time| u64::try_from(time.as_micros()).ok());
-            let is_late = |time: u64| time > period_us[1].saturating_add(SLACK_US);
-            let is_early = |time: u64| time + SLACK_US < period_us[0];
+            let is_after_end = |time: u64| time > period_us[1].saturating_add(SLACK_US);
+            let is_before_start = |time: u64| time + SLACK_US < period_us[0];
             // Also consider the creation time, because programs such as `tar` give new files old
             // modification times.
-            let is_created = created_us.is_some_and(|time| !is_early(time) && !is_late(time));
-            !created_us.is_some_and(is_early)
+            let is_created =
+                created_us.is_some_and(|time| !is_before_start(time) && !is_after_end(time));
+            !created_us.is_some_and(is_before_start)
                 && modified_us(metadata).is_some_and(|time| {
-                    (is_created || !is_early(time)) && (metadata.is_dir() || !is_late(time))
+                    (is_created || !is_before_start(time))
+                        && (metadata.is_dir() || !is_after_end(time))
                 })
         };
         let mut lines = String::new();
@@ -163,15 +165,15 @@ impl<'a> Outputs<'a> {
             former.any(|output| {
                 let owned = self.owned.get(&name_hash(output));
                 owned.is_some_and(|owned| {
-                    owned.is_file && output == path || owned.owns_only_names && owned.has(path)
+                    owned.is_file && output == path || owned.owns_only_names && owned.owns(path)
                 })
             })
         };
         let mut entries = self.entries(rule, name);
         entries.insert(0, (name.to_owned(), metadata));
         entries.retain(|(path, _)| is_former(path) && !self.is_source(path));
-        let has_any = !entries.is_empty() && !contains_current_dir(name);
-        for (path, metadata) in entries.iter().rev().filter(|_| has_any) {
+        let should_remove = !entries.is_empty() && !contains_current_dir(name);
+        for (path, metadata) in entries.iter().rev().filter(|_| should_remove) {
             let path = local_path(path);
             if metadata.is_dir() {
                 // Fails harmlessly if the directory contains other files.
@@ -180,7 +182,7 @@ impl<'a> Outputs<'a> {
                 fs::remove_file(&path).map_err(|source| FileError::new(&path, source))?;
             }
         }
-        if has_any {
+        if should_remove {
             let above = directories_above(name)
                 .rev()
                 .take_while(|directory| is_former(directory));
@@ -203,24 +205,24 @@ impl<'a> Outputs<'a> {
         // The directory must not be moved aside if it holds a source file, an output of a rule that
         // has already started, or a file that this rule's command mentions.
         let mut is_in_use = false;
-        let mut is_foreign = |path: &str| {
+        let mut is_source_or_other_output = |path: &str| {
             let (other, is_source) = (self.other_producer(rule, path), self.is_source(path));
             is_in_use |= is_source || other.is_some_and(|other| !schedule.is_waiting(other));
             is_source || other.is_some()
         };
-        let entries = entries_below(root, |path| !is_foreign(path));
+        let entries = entries_below(root, |path| !is_source_or_other_output(path));
         let directories = entries.iter().filter(|(_, metadata)| metadata.is_dir());
         for path in directories.map(|(path, _)| path.as_str()).chain([root]) {
-            if owned.has(path) {
+            if owned.owns(path) {
                 make_writable(&local_path(path));
             }
         }
         let (command, mut other) = (self.makeflow.rules[rule as usize].command(), None);
         for (path, metadata) in entries.into_iter().rev() {
-            if owned.has(&path) && metadata.is_dir() {
+            if owned.owns(&path) && metadata.is_dir() {
                 // Fails harmlessly if the directory contains other files.
                 fs::remove_dir(local_path(&path)).ok();
-            } else if owned.has(&path) {
+            } else if owned.owns(&path) {
                 fs::remove_file(local_path(&path))?;
             } else if !metadata.is_dir() {
                 is_in_use |= command.contains(&path);
@@ -229,7 +231,7 @@ impl<'a> Outputs<'a> {
         }
         let path = local_path(root);
         move_back(&aside_path(&path), &path);
-        let is_owned = owned.has(root) && !path.is_symlink();
+        let is_owned = owned.owns(root) && !path.is_symlink();
         if is_owned && fs::remove_dir(&path).is_err() && !is_in_use && !aside_path(&path).exists() {
             fs::rename(&path, aside_path(&path))?;
         }
@@ -270,12 +272,13 @@ impl<'a> Outputs<'a> {
                     let was_owned = self
                         .owned
                         .get(&name_hash(name))
-                        .is_some_and(|previous| previous.has(name) && metadata.is_dir());
+                        .is_some_and(|previous| previous.owns(name) && metadata.is_dir());
                     owned.names = paths.chain((!was_owned).then(|| name_hash(name))).collect();
                 }
                 Err(_) => {
                     let root = rule_created_parent(name).filter(|root| roots.insert(*root));
-                    owned.levels = root.map_or(0, |root| name[root.len()..].matches('/').count());
+                    owned.parent_dir_count =
+                        root.map_or(0, |root| name[root.len()..].matches('/').count());
                 }
             }
             let is_default = owned == Owned::default() && !is_recreating;
@@ -300,16 +303,23 @@ impl<'a> Outputs<'a> {
             let root = owned_root(name, owned);
             let path = local_path(root);
             let created = match fs::symlink_metadata(&path) {
-                Ok(metadata) if owned.levels == 0 && is_owned_file(root, &metadata, owned) => {
+                Ok(metadata)
+                    if owned.parent_dir_count == 0 && is_owned_file(root, &metadata, owned) =>
+                {
                     Owned::file()
                 }
-                Ok(metadata) if metadata.is_file() => Owned::only(owned.levels, BTreeSet::new()),
+                Ok(metadata) if metadata.is_file() => {
+                    Owned::only(owned.parent_dir_count, BTreeSet::new())
+                }
                 Ok(_) => {
                     let entries = self.entries(rule, root).into_iter().map(|(path, _)| path);
                     let paths = entries
                         .chain([root.to_owned()])
-                        .filter(|entry| owned.has(entry));
-                    Owned::only(owned.levels, paths.map(|entry| name_hash(&entry)).collect())
+                        .filter(|entry| owned.owns(entry));
+                    Owned::only(
+                        owned.parent_dir_count,
+                        paths.map(|entry| name_hash(&entry)).collect(),
+                    )
                 }
                 // Leave the ownership unchanged, because on a shared file system the output may
                 // become visible later.
@@ -318,7 +328,7 @@ impl<'a> Outputs<'a> {
                 // that the rule owns it.
                 Err(_) => {
                     let names = aside_path(&path).exists().then(|| name_hash(root));
-                    Owned::only(owned.levels, BTreeSet::from_iter(names))
+                    Owned::only(owned.parent_dir_count, BTreeSet::from_iter(names))
                 }
             };
             lines += &self.record_ownership(name, created);
@@ -374,15 +384,16 @@ impl<'a> Outputs<'a> {
             return output != Some(name);
         };
         let entries = entries_below(name, |path| !self.makers().contains_key(path));
-        output != Some(name) && !owned.has(name) || entries.iter().any(|(path, _)| !owned.has(path))
+        output != Some(name) && !owned.owns(name)
+            || entries.iter().any(|(path, _)| !owned.owns(path))
     }
 
     /// Returns the parent directory of the output `name` that the rule created when it last ran, if
     /// any.
-    pub fn made_directory<'n>(&self, name: &'n str) -> Option<&'n str> {
+    pub fn created_parent<'n>(&self, name: &'n str) -> Option<&'n str> {
         self.owned
             .get(&name_hash(name))
-            .filter(|owned| owned.levels > 0)
+            .filter(|owned| owned.parent_dir_count > 0)
             .map(|owned| owned_root(name, owned))
     }
 
@@ -423,7 +434,7 @@ impl<'a> Outputs<'a> {
 /// Returns whether an output is a file or symbolic link that its rule created.
 fn is_owned_file(name: &str, metadata: &Metadata, owned: &Owned) -> bool {
     let is_newly_written =
-        !owned.owns_only_names && owned.has(name) && !is_untouched(name, metadata, owned);
+        !owned.owns_only_names && owned.owns(name) && !is_untouched(name, metadata, owned);
     (metadata.is_file() || metadata.is_symlink()) && (owned.is_file || is_newly_written)
 }
 
@@ -436,7 +447,7 @@ fn is_untouched(name: &str, metadata: &Metadata, owned: &Owned) -> bool {
 /// ancestors.
 fn owned_root<'n>(name: &'n str, owned: &Owned) -> &'n str {
     let above = owned
-        .levels
+        .parent_dir_count
         .checked_sub(1)
         .and_then(|extra_levels| directories_above(name).nth_back(extra_levels));
     above.unwrap_or(name)

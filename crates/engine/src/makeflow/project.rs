@@ -23,13 +23,13 @@ impl Engine<'_> {
 
     /// Marks and returns the rules that can be submitted now, because their inputs exist or will be
     /// produced by other tasks at the master.
-    pub fn plan_ahead(&mut self) -> Vec<u32> {
+    pub fn plan_submissions(&mut self) -> Vec<u32> {
         let mut planned = self.graph.order();
         planned.retain(|number| self.has_project() && self.mark_for_submission(*number));
         planned
     }
 
-    /// Submits the rules that [`Engine::plan_ahead`] returned.
+    /// Submits the rules that [`Engine::plan_submissions`] returned.
     pub fn submit_planned(&mut self, planned: Vec<u32>) -> Result<(), CommandError> {
         planned.into_iter().try_for_each(|rule| self.start(rule))?;
         self.log_task_ids()
@@ -64,7 +64,7 @@ impl Engine<'_> {
         // A rule with too many inputs is not submitted early. Its inputs are first downloaded, and
         // then uploaded again in archives.
         let can_submit_early = inputs.len() <= EARLY_SUBMIT_INPUTS_MAX;
-        let is_new = self.schedule.is_waiting(number)
+        let can_submit = self.schedule.is_waiting(number)
             && !self.is_submitted_to_project[number as usize]
             && !rule.is_local
             && !is_nested
@@ -72,17 +72,21 @@ impl Engine<'_> {
                 self.is_already_produced(input)
                     || can_submit_early && self.will_be_produced_at_master(input)
             });
-        self.is_submitted_to_project[number as usize] |= is_new;
-        is_new
+        self.is_submitted_to_project[number as usize] |= can_submit;
+        can_submit
     }
 
     /// Logs each rule's task ID as soon as the master assigns it, because a rule may complete
     /// before the last rule is submitted.
     pub fn log_task_ids(&mut self) -> Result<(), CommandError> {
-        let Some(manager) = self.manager.as_ref().filter(|_| !self.task_keys.is_empty()) else {
+        let Some(master_queue) = self
+            .master_queue
+            .as_ref()
+            .filter(|_| !self.task_keys.is_empty())
+        else {
             return Ok(());
         };
-        manager.wait_for_task_ids(|new_ids| {
+        master_queue.wait_for_task_ids(|new_ids| {
             let mut lines = String::new();
             for (job, task) in new_ids {
                 let Some((number, key)) = u32::try_from(job)
@@ -92,7 +96,7 @@ impl Engine<'_> {
                     continue;
                 };
                 let rule = &self.makeflow.rules[number as usize];
-                self.site_files.identities.insert(number, task);
+                self.site_files.unfinished_tasks.insert(number, task);
                 lines += &logged_task(task, key).line(fingerprint(self.makeflow, rule));
             }
             Ok(self.log.write(&lines)?)
@@ -126,11 +130,11 @@ impl Engine<'_> {
     }
 
     /// Returns the job at the master that will produce `input`, if any.
-    pub fn source_at_project(&self, input: &RuleFile) -> Option<JobSource> {
+    pub fn producing_job(&self, input: &RuleFile) -> Option<JobSource> {
         let producer = self
             .unfinished_producer(input)
             .filter(|_| self.will_be_produced_at_master(input))?;
-        Some(JobSource::Made(u64::from(producer)))
+        Some(JobSource::OutputOf(u64::from(producer)))
     }
 
     /// Handles a rule whose job ended without a result. The rule is either retried at once, or goes

@@ -66,14 +66,14 @@ impl Engine<'_> {
     /// because other workers of that master may see the directory.
     pub fn check_workers(&mut self) -> Result<(), CommandError> {
         let has_project = self.has_project();
-        let Some(manager) = &mut self.manager else {
+        let Some(master_queue) = &mut self.master_queue else {
             return Ok(());
         };
-        manager.check_batch_workers()?;
+        master_queue.check_batch_workers()?;
         let Some(shared) = self.shared_directory.as_mut().filter(|_| !has_project) else {
             return Ok(());
         };
-        if !shared.is_missing_on_worker && manager.has_worker_without_directory() {
+        if !shared.is_missing_on_worker && master_queue.has_worker_without_directory() {
             shared.is_missing_on_worker = true;
             self.reporter.message(&format!(
                 "warning: a worker does not see this directory, so {SANDBOX_FALLBACK_TEXT}"
@@ -81,7 +81,7 @@ impl Engine<'_> {
         }
         if shared.is_missing_on_worker {
             let in_place = self.running.iter().filter(|(_, rule)| rule.is_in_place);
-            manager.cancel_waiting(in_place.map(|(number, _)| u64::from(*number)));
+            master_queue.cancel_waiting(in_place.map(|(number, _)| u64::from(*number)));
         }
         Ok(())
     }

@@ -34,13 +34,13 @@ pub struct SiteFiles {
     /// Whether the rules are submitted to a master that supports site files.
     pub is_supported: bool,
     /// The task of each submitted rule that has not succeeded yet.
-    pub identities: BTreeMap<u32, TaskIdentity>,
+    pub unfinished_tasks: BTreeMap<u32, TaskIdentity>,
     /// The tasks that left files at a site, by rule fingerprint (a hash of the rule's definition).
-    pub tasks: BTreeMap<u64, RuleAtSite>,
+    pub tasks_with_site_files: BTreeMap<u64, RuleAtSite>,
     /// Rules that have too many output files to keep them at a site.
     pub rules_with_too_many_files: BTreeSet<u32>,
     /// Rules that were rerun because their files were permanently lost. A rule is rerun only once.
-    pub lost: BTreeSet<u32>,
+    pub rerun_after_loss: BTreeSet<u32>,
     /// Rules whose garbage-collected files were recomputed with different contents, in any pass.
     nondeterministic: BTreeSet<u32>,
     /// Whether a rule in `nondeterministic` has produced different contents a second time. All of
@@ -66,7 +66,7 @@ impl SiteFiles {
     pub fn for_next_pass(self) -> SiteFiles {
         SiteFiles {
             rules_with_too_many_files: self.rules_with_too_many_files,
-            lost: self.lost,
+            rerun_after_loss: self.rerun_after_loss,
             nondeterministic: self.nondeterministic,
             ..SiteFiles::default()
         }
@@ -107,7 +107,7 @@ impl Engine<'_> {
     pub fn record_site_files(&mut self, number: u32, end: &JobEnd) -> String {
         let rule = &self.makeflow.rules[number as usize];
         let rule_hash = fingerprint(self.makeflow, rule);
-        let previous = self.site_files.tasks.remove(&rule_hash);
+        let previous = self.site_files.tasks_with_site_files.remove(&rule_hash);
         let used_old_contents = |rule: &u32| {
             self.statuses[*rule as usize] == RuleStatus::UpToDate
                 || self.site_files.adopted.contains(rule)
@@ -125,7 +125,7 @@ impl Engine<'_> {
                 .invalid_rules
                 .insert(number, CHANGED_CONTENTS_REASON);
         }
-        let task = self.site_files.identities.remove(&number);
+        let task = self.site_files.unfinished_tasks.remove(&number);
         let Some((task, checksum)) = task.zip(end.site_checksum.clone()) else {
             return String::new();
         };
@@ -134,7 +134,9 @@ impl Engine<'_> {
             is_checked: false,
         };
         let mut lines = task.line(rule_hash);
-        self.site_files.tasks.insert(rule_hash, task);
+        self.site_files
+            .tasks_with_site_files
+            .insert(rule_hash, task);
         let names = rule.outputs.iter().map(|output| self.makeflow.name(output));
         for name in names.filter(|name| local_path(name).symlink_metadata().is_err()) {
             lines += &FileLog::removal_line(name);
@@ -146,18 +148,18 @@ impl Engine<'_> {
     /// acknowledgement is postponed while consumers still need the rule's site files, and is sent
     /// when the last consumer succeeds.
     pub fn acknowledge_result(&mut self, number: u32, task: Option<TaskId>) {
-        let Some(manager) = &self.manager else {
+        let Some(master_queue) = &self.master_queue else {
             return;
         };
         let held = &mut self.site_files.held_results;
         if !self.schedule.is_complete(number) {
-            return manager.acknowledge(task);
+            return master_queue.acknowledge(task);
         }
         for producer in &self.graph.predecessors[number as usize] {
             if let Some((task, consumer_count)) = held.get_mut(producer) {
                 *consumer_count -= 1;
                 if *consumer_count == 0 {
-                    manager.acknowledge(Some(*task));
+                    master_queue.acknowledge(Some(*task));
                     held.remove(producer);
                 }
             }
@@ -168,11 +170,14 @@ impl Engine<'_> {
             .filter(|consumer| !self.schedule.is_complete(**consumer))
             .count();
         let is_held = consumer_count > 0
-            && held.len() < HELD_MAX
-            && self.site_files.tasks.contains_key(&rule_hash);
+            && held.len() < HELD_RESULTS_MAX
+            && self
+                .site_files
+                .tasks_with_site_files
+                .contains_key(&rule_hash);
         match task.filter(|_| is_held) {
             Some(task) => drop(held.insert(number, (task, consumer_count))),
-            None => manager.acknowledge(task),
+            None => master_queue.acknowledge(task),
         }
     }
 
@@ -187,10 +192,12 @@ impl Engine<'_> {
         let mut has_lost = false;
         for &rule in suspects {
             let rule_hash = fingerprint(self.makeflow, &self.makeflow.rules[rule as usize]);
-            if files.tasks.contains_key(&rule_hash) && files.lost.insert(rule) {
+            if files.tasks_with_site_files.contains_key(&rule_hash)
+                && files.rerun_after_loss.insert(rule)
+            {
                 files.invalid_rules.insert(rule, "was lost at its site");
             }
-            has_lost |= files.lost.contains(&rule);
+            has_lost |= files.rerun_after_loss.contains(&rule);
         }
         self.invalidate_rules()?;
         Ok(has_lost && self.site_files.needs_pass)
@@ -222,7 +229,7 @@ impl Engine<'_> {
             .filter(|_| files.has_varied_again)
         {
             let rule_hash = fingerprint(self.makeflow, &self.makeflow.rules[*number as usize]);
-            if files.tasks.contains_key(&rule_hash) {
+            if files.tasks_with_site_files.contains_key(&rule_hash) {
                 files.invalid_rules.insert(*number, CHANGED_CONTENTS_REASON);
             }
         }
@@ -241,7 +248,7 @@ impl Engine<'_> {
             let rule = &self.makeflow.rules[number as usize];
             let mut lines = begin_line(self.makeflow, rule) + &self.outputs.lines(number);
             let rule_hash = fingerprint(self.makeflow, rule);
-            if let Some(previous) = self.site_files.tasks.remove(&rule_hash) {
+            if let Some(previous) = self.site_files.tasks_with_site_files.remove(&rule_hash) {
                 // Keep the next pass from reusing this task. A task is reused only if its logged
                 // key equals the hash of its inputs. This line logs the checksum of its outputs as
                 // the key, which does not match.
@@ -259,13 +266,17 @@ impl Engine<'_> {
         let unchecked = rules.filter_map(|(number, rule)| {
             let site_task = self
                 .site_files
-                .tasks
+                .tasks_with_site_files
                 .get(&fingerprint(self.makeflow, rule))?;
             (!site_task.is_checked && self.schedule.is_complete(number))
                 .then_some((number, &site_task.task))
         });
-        let has_any = self.site_files.tasks.values().any(|task| !task.is_checked);
-        let Some(master) = self.options.place.master().filter(|_| has_any) else {
+        let has_unchecked = self
+            .site_files
+            .tasks_with_site_files
+            .values()
+            .any(|task| !task.is_checked);
+        let Some(master) = self.options.place.master().filter(|_| has_unchecked) else {
             return Ok(BTreeMap::new());
         };
         runtime()?.block_on(async {
@@ -292,4 +303,4 @@ impl Engine<'_> {
 const CHANGED_CONTENTS_REASON: &str = "was recomputed with different contents";
 /// The maximum number of results held at the master for their consumers. The master stops sending
 /// outcomes while too many are unacknowledged.
-const HELD_MAX: usize = OUTCOMES_OUT_MAX / 4;
+const HELD_RESULTS_MAX: usize = OUTCOMES_OUT_MAX / 4;

@@ -8,7 +8,7 @@ use muster_frontend::describe::sandbox_path::local_path;
 use muster_node::runtime::SystemError;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::text::escape::escape_control;
-use muster_workflow::makeflow::directories::{directories_above, made_directory};
+use muster_workflow::makeflow::directories::{created_directory, directories_above};
 use muster_workflow::makeflow::log::{RuleState, begin_line};
 use muster_workflow::makeflow::up_to_date::{RuleStatus, stamp_of_directories, stamp_of_inputs};
 
@@ -39,22 +39,24 @@ impl<'a> Engine<'a> {
     pub fn start_ready(&mut self) -> Result<(), CommandError> {
         let remote_max = self.options.place.max_remote.unwrap_or(REMOTE_MAX);
         loop {
-            let (has_local_slot, has_remote_slot) =
-                (self.local.has_room(), self.remote_job_count < remote_max);
+            let (has_local_slot, has_remote_slot) = (
+                self.local_jobs.has_room(),
+                self.remote_job_count < remote_max,
+            );
             let fits = |number: &u32| {
                 let rule = &self.makeflow.rules[*number as usize];
                 if self.is_local(*number) {
                     has_local_slot && self.load.has_room(&self.makeflow.resources(rule))
                 } else {
                     has_remote_slot
-                        && self.manager.as_ref().is_some_and(|manager| {
-                            manager.has_room_for(self.batch_options(rule).as_deref())
+                        && self.master_queue.as_ref().is_some_and(|master_queue| {
+                            master_queue.has_room_for(self.batch_options(rule).as_deref())
                         })
                 }
             };
             // Limit the search, because scanning all ready rules would be slow when many are
             // waiting for a slot.
-            let Some(rule) = self.schedule.ready().take(LOOK_AHEAD).find(fits) else {
+            let Some(rule) = self.schedule.ready().take(SEARCHED_RULES_MAX).find(fits) else {
                 return Ok(());
             };
             self.start_with_dependents(rule)?;
@@ -74,10 +76,10 @@ impl<'a> Engine<'a> {
         // 1.
         let job_id = if is_local {
             self.load.add(&self.makeflow.resources(rule));
-            u64::from(self.local.start(job).map_err(SystemError)?)
+            u64::from(self.local_jobs.start(job).map_err(SystemError)?)
         } else {
-            if let Some(manager) = &mut self.manager {
-                let inputs = manager.submit(&job)?;
+            if let Some(master_queue) = &mut self.master_queue {
+                let inputs = master_queue.submit(&job)?;
                 if self.has_project() {
                     // The task key is a hash by which a later run recognises an unchanged task. It
                     // covers the command without the added setup and checks.
@@ -158,8 +160,8 @@ impl<'a> Engine<'a> {
         // the rule's last run or from the command's text.
         let guess_rule_dir = |name: &'a str| {
             self.outputs
-                .made_directory(name)
-                .or_else(|| made_directory(&command, name))
+                .created_parent(name)
+                .or_else(|| created_directory(&command, name))
                 .filter(is_missing)
         };
         // Consider only the outputs whose parent directory is missing. Most rules have none.
@@ -170,18 +172,19 @@ impl<'a> Engine<'a> {
                     .is_some_and(|parent| is_missing(&parent))
             })
         };
-        let mut rule_dirs = Vec::from_iter(outputs_without_parent().filter_map(guess_rule_dir));
+        let mut dirs_left_to_rule =
+            Vec::from_iter(outputs_without_parent().filter_map(guess_rule_dir));
         // The previous attempt failed because of this guess, so invert it. If directories were left
         // to the rule, Muster now creates them. Otherwise the rule must now create them.
         if is_mkdir_retry {
             let outermost = outputs_without_parent()
                 .filter_map(|name| directories_above(name).find(is_missing));
-            rule_dirs = Vec::from_iter(outermost.filter(|_| rule_dirs.is_empty()));
+            dirs_left_to_rule = Vec::from_iter(outermost.filter(|_| dirs_left_to_rule.is_empty()));
         }
-        rule_dirs.dedup();
+        dirs_left_to_rule.dedup();
         let find_rule_dir = |name: &'a str| {
             directories_above(name)
-                .find(|directory| !running.has_sandbox && rule_dirs.contains(directory))
+                .find(|directory| !running.has_sandbox && dirs_left_to_rule.contains(directory))
         };
         let mut created = Vec::new();
         for name in outputs_without_parent() {
@@ -205,7 +208,7 @@ impl<'a> Engine<'a> {
         };
         self.log
             .write(&(begin + &self.outputs.begin(number, is_recreating, find_rule_dir)))?;
-        (running.created_dirs, running.dirs_left_to_rule) = (created, rule_dirs);
+        (running.created_dirs, running.dirs_left_to_rule) = (created, dirs_left_to_rule);
         Ok(())
     }
 }
@@ -213,4 +216,4 @@ impl<'a> Engine<'a> {
 /// The default limit on rules submitted to workers at once.
 const REMOTE_MAX: usize = 10_000;
 /// How many ready rules are searched for a rule that fits the free resources.
-const LOOK_AHEAD: usize = 100;
+const SEARCHED_RULES_MAX: usize = 100;

@@ -68,10 +68,10 @@ pub fn run(options: &AlignOptions, reporter: &dyn Reporter) -> Result<ExitCode, 
         arguments,
         ..
     } = options;
-    let mut by_name = HashMap::new();
+    let mut reads_by_name = HashMap::new();
     let mut input = open(reads)?;
     while let Some(read) = read_packed(&mut input).map_err(|error| reads_error(reads, error))? {
-        if let Some(duplicate) = by_name.insert(read.name.clone(), read) {
+        if let Some(duplicate) = reads_by_name.insert(read.name.clone(), read) {
             let message = format!(
                 "two reads are called {}; `muster sand compress` gives them different names",
                 duplicate.name.escape_ascii()
@@ -82,20 +82,20 @@ pub fn run(options: &AlignOptions, reporter: &dyn Reporter) -> Result<ExitCode, 
     let mut source = PairLists {
         options,
         current_exe: std::env::current_exe().map_err(SystemError)?,
-        reads: by_name,
+        reads: reads_by_name,
         pairs: open(pairs)?,
         is_at_eof: false,
     };
     let output = OrderedOutput {
         path: &options.output,
         progress: None,
-        inputs: format!(
+        resume_key: format!(
             "{} {} {} {program:?} {arguments}",
             file_stamp(pairs)?,
             file_stamp(reads)?,
             options.block_size
         ),
-        end: b"",
+        trailer: b"",
     };
     run_blocks(&options.place, &mut source, &output, reporter)
 }
@@ -130,7 +130,12 @@ impl BlockSource for PairLists<'_> {
         };
         let program_args = shlex::split(&self.options.arguments).unwrap_or_default();
         Ok(Some(Block::Local(Box::new(
-            move |calls: &ChildProcesses| match run_aligner(&program, program_args, &list, calls) {
+            move |processes: &ChildProcesses| match run_aligner(
+                &program,
+                program_args,
+                &list,
+                processes,
+            ) {
                 Ok(output) => (output, None),
                 Err(reason) => (Vec::new(), Some(reason)),
             },
@@ -161,14 +166,14 @@ fn run_aligner(
     program: &Path,
     program_args: Vec<String>,
     list: &[u8],
-    calls: &ChildProcesses,
+    processes: &ChildProcesses,
 ) -> Result<Vec<u8>, String> {
     let to_message = |error: io::Error| error.to_string();
     let file = tempfile::NamedTempFile::new().map_err(to_message)?;
     fs::write(file.path(), list).map_err(to_message)?;
     let program_args = program_args.into_iter().map(Into::into);
     let file = [file.path().as_os_str().to_owned()];
-    calls.call(program, program_args.chain(file), None)
+    processes.call(program, program_args.chain(file), None)
 }
 
 impl PairLists<'_> {

@@ -30,7 +30,7 @@ pub struct FilterOptions {
     /// The number of reads in a group.
     pub block_size: u32,
     /// Which k-mers are compared.
-    pub pieces: PieceOptions,
+    pub pieces: KmerOptions,
     /// The file that records progress. By default it is next to the output.
     pub checkpoint: Option<PathBuf>,
     /// Where blocks are computed.
@@ -39,7 +39,7 @@ pub struct FilterOptions {
 
 /// Which k-mers of reads are compared.
 #[derive(Debug)]
-pub struct PieceOptions {
+pub struct KmerOptions {
     /// The k-mer length in bases.
     pub k: u32,
     /// The number of consecutive k-mers from which one representative (the minimizer) is chosen.
@@ -48,7 +48,7 @@ pub struct PieceOptions {
     pub repeats: Option<PathBuf>,
 }
 
-impl PieceOptions {
+impl KmerOptions {
     fn pieces(&self) -> Result<KmerSettings, FileError> {
         let mut pieces = KmerSettings {
             length: self.k,
@@ -71,7 +71,7 @@ impl PieceOptions {
 pub fn compare_files(
     first: &Path,
     second: Option<&Path>,
-    pieces: &PieceOptions,
+    pieces: &KmerOptions,
 ) -> Result<Vec<u8>, FileError> {
     let pieces = pieces.pieces()?;
     let read = |path: &Path| read_all(&mut open(path)?).map_err(|error| reads_error(path, error));
@@ -116,19 +116,19 @@ pub fn run(options: &FilterOptions, reporter: &dyn Reporter) -> Result<ExitCode,
         groups,
         packed,
         next: (0, 0),
-        program: std::env::current_exe().map_err(SystemError)?,
+        current_exe: std::env::current_exe().map_err(SystemError)?,
     };
-    let PieceOptions { k, window, repeats } = &options.pieces;
+    let KmerOptions { k, window, repeats } = &options.pieces;
     let output = OrderedOutput {
         path: &options.output,
         progress: options.checkpoint.as_deref(),
         // Keep this exact format, so that progress files from earlier releases still match.
-        inputs: format!(
+        resume_key: format!(
             "{} {} PieceArgs {{ k: {k}, window: {window}, repeats: {repeats:?} }}",
             file_stamp(&options.reads)?,
             options.block_size,
         ),
-        end: b"EOF\n",
+        trailer: b"EOF\n",
     };
     run_blocks(&options.place, &mut source, &output, reporter)
 }
@@ -166,7 +166,7 @@ struct GroupPairs<'a> {
     /// The indices of the next two groups to compare. With three groups, the order is (0, 0), (1,
     /// 0), (2, 0), (1, 1), (2, 1), (2, 2).
     next: (usize, usize),
-    program: PathBuf,
+    current_exe: PathBuf,
 }
 
 impl BlockSource for GroupPairs<'_> {
@@ -206,7 +206,7 @@ impl GroupPairs<'_> {
             pieces.k, pieces.window
         );
         let mut inputs = vec![
-            JobFile::path(&self.program, "muster"),
+            JobFile::path(&self.current_exe, "muster"),
             packed(later, "first.cfa"),
         ];
         if let Some(repeats) = &pieces.repeats {

@@ -40,9 +40,9 @@ pub struct OrderedOutput<'a> {
     /// The progress file. Defaults to `path` with the suffix `.progress`.
     pub progress: Option<&'a Path>,
     /// Identifies the inputs and options. A run resumes only if this string is unchanged.
-    pub inputs: String,
+    pub resume_key: String,
     /// Written after the last block.
-    pub end: &'a [u8],
+    pub trailer: &'a [u8],
 }
 
 struct Writer {
@@ -73,7 +73,7 @@ impl Writer {
         let mut lines = saved_progress
             .split_inclusive('\n')
             .filter_map(|line| line.strip_suffix('\n'));
-        let has_same_inputs = lines.next() == Some(&output.inputs);
+        let has_same_inputs = lines.next() == Some(&output.resume_key);
         let lengths: Vec<u64> = lines.map_while(|line| line.parse().ok()).collect();
         let file = File::options()
             .create(true)
@@ -96,7 +96,7 @@ impl Writer {
             .iter()
             .map(|length| format!("{length}\n"))
             .collect();
-        write!(progress, "{}\n{lengths}", output.inputs).map_err(to_error)?;
+        write!(progress, "{}\n{lengths}", output.resume_key).map_err(to_error)?;
         Ok(Writer {
             path: output.path.to_owned(),
             file,
@@ -166,7 +166,7 @@ pub fn run_blocks(
                 };
                 writer.add(end.number, result)?;
             }
-            BlockEvent::Nothing => {}
+            BlockEvent::TimedOut => {}
             BlockEvent::Interrupted => {
                 reporter.message(&format!(
                     "interrupted after {} blocks; run the same command again to resume",
@@ -178,7 +178,7 @@ pub fn run_blocks(
         reporter.progress(&format!("{} blocks", writer.blocks_written));
     }
     reporter.clear_progress();
-    writer.write(output.end)?;
+    writer.write(output.trailer)?;
     // Ignore a failure, because a leftover progress file is harmless.
     fs::remove_file(&writer.progress_path).ok();
     reporter.message(&format!(

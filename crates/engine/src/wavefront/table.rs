@@ -52,7 +52,7 @@ impl WavefrontTable {
     /// Reads the borders from `input`, and adds the result lines of an earlier run.
     pub fn read(
         input: &Path,
-        known: &[u8],
+        previous_results: &[u8],
         size: [usize; 2],
         start: [usize; 2],
     ) -> Result<WavefrontTable, FileError> {
@@ -63,7 +63,7 @@ impl WavefrontTable {
             values: Values::Memory(vec![None; (size[0] + 1) * (size[1] + 1)]),
         };
         table.add(&os_text::decode(&plain_text(&borders)));
-        table.add(known);
+        table.add(previous_results);
         Ok(table)
     }
 
@@ -84,12 +84,12 @@ impl WavefrontTable {
             let line = line.trim_ascii_start();
             let mut fields = line.splitn(3, |byte| b" \t,;".contains(byte));
             // Parses the next field as a user's coordinate, and converts it to a table coordinate.
-            let mut number = |axis: usize| -> Option<usize> {
-                let number: usize = str::from_utf8(fields.next()?).ok()?.parse().ok()?;
-                let number = (number + 1).checked_sub(self.start[axis])?;
-                Some(number).filter(|number| *number <= self.size[axis])
+            let mut coordinate = |axis: usize| -> Option<usize> {
+                let coordinate: usize = str::from_utf8(fields.next()?).ok()?.parse().ok()?;
+                let coordinate = (coordinate + 1).checked_sub(self.start[axis])?;
+                Some(coordinate).filter(|coordinate| *coordinate <= self.size[axis])
             };
-            let (Some(x), Some(y)) = (number(0), number(1)) else {
+            let (Some(x), Some(y)) = (coordinate(0), coordinate(1)) else {
                 continue;
             };
             let index = self.cell_index(x, y);
@@ -169,10 +169,10 @@ impl CellFunction {
         x: usize,
         y: usize,
         neighbours: &[Box<[u8]>; 3],
-        calls: &ChildProcesses,
+        processes: &ChildProcesses,
     ) -> (Vec<u8>, Option<String>) {
         let [x, y] = [x + self.start[0] - 1, y + self.start[1] - 1];
-        match self.call(x, y, neighbours, calls) {
+        match self.call(x, y, neighbours, processes) {
             Ok(value) => (
                 [format!("{x} {y} ").as_bytes(), &value, b"\n"].concat(),
                 None,
@@ -186,7 +186,7 @@ impl CellFunction {
         x: usize,
         y: usize,
         neighbours: &[Box<[u8]>; 3],
-        calls: &ChildProcesses,
+        processes: &ChildProcesses,
     ) -> Result<Vec<u8>, String> {
         let to_message = |error: std::io::Error| error.to_string();
         let directory = tempfile::tempdir().map_err(to_message)?;
@@ -197,7 +197,7 @@ impl CellFunction {
             fs::write(&file, [value, &b"\n"[..]].concat()).map_err(to_message)?;
             arguments.push(file.into_os_string());
         }
-        let output = calls.call(&self.program, arguments, None)?;
+        let output = processes.call(&self.program, arguments, None)?;
         let value = output.trim_ascii_end();
         if value.contains(&b'\n') {
             Err("the function printed more than one line".to_owned())
@@ -211,14 +211,14 @@ impl CellFunction {
         &self,
         x: usize,
         y: usize,
-        calls: &ChildProcesses,
+        processes: &ChildProcesses,
     ) -> (Vec<u8>, Option<String>) {
         let files = [
             value_file(x - 1, y),
             value_file(x, y - 1),
             value_file(x - 1, y - 1),
         ];
-        let output = calls.call(&self.program, files, None);
+        let output = processes.call(&self.program, files, None);
         let result = output.and_then(|output| {
             fs::write(value_file(x, y), output).map_err(|error| error.to_string())
         });

@@ -70,7 +70,7 @@ struct Reader<'a> {
 }
 
 impl Layout {
-    /// Reads the layout of the task's working directory, given as the descriptor `work` and as its
+    /// Reads the layout of the task's working directory, given as the descriptor `work_dir` and as its
     /// `path`. Call this before collecting outputs.
     ///
     /// Also returns the files that the snapshot needs although they are not declared as outputs:
@@ -78,7 +78,7 @@ impl Layout {
     /// files are returned too. For example, after `gunzip data.gz` the next attempt has no
     /// `data.gz`, so it needs `data`.
     pub fn read(
-        work: BorrowedFd<'_>,
+        work_dir: BorrowedFd<'_>,
         path: &str,
         run: &RunSpec,
         staged: &StagedFiles,
@@ -99,12 +99,12 @@ impl Layout {
             layout: Layout::default(),
             undeclared: Vec::new(),
         };
-        let deleted = staged.find_deleted(work);
+        let deleted = staged.find_deleted(work_dir);
         reader.saves_undeclared = deleted.iter().any(|name| !reader.is_declared(name));
         reader.layout.deleted = deleted;
         // Rescan while new link targets turn up, because the targets must be saved too.
         for _ in 0..=LINKS_FOLLOWED_MAX {
-            reader.read_tree(work);
+            reader.read_tree(work_dir);
             if !reader.add_link_targets() {
                 break;
             }
@@ -122,16 +122,16 @@ impl Layout {
     }
 
     /// Applies the layout to a sandbox that already contains the snapshot's files.
-    pub fn apply(&self, work: BorrowedFd<'_>) -> io::Result<()> {
+    pub fn apply(&self, work_dir: BorrowedFd<'_>) -> io::Result<()> {
         for (name, entry) in &self.entries {
-            let (dir, file_name) = open_parent(work, name)?;
-            entry.restore(work, dir.as_fd(), &file_name)?;
+            let (dir, file_name) = open_parent(work_dir, name)?;
+            entry.restore(work_dir, dir.as_fd(), &file_name)?;
         }
         // Directories come last, because they may be read-only and because creating an entry
         // changes their modification time.
         for (name, entry) in self.entries.iter().rev() {
             if let Entry::Directory { mode, modified_ns } = entry {
-                let dir = open_path(work, &name.as_bytes())?;
+                let dir = open_path(work_dir, &name.as_bytes())?;
                 rustix::fs::futimens(&dir, &mtime_only_timestamps(*modified_ns))?;
                 rustix::fs::fchmod(&dir, Mode::from_raw_mode(*mode))?;
             }
@@ -142,7 +142,7 @@ impl Layout {
 
 impl Reader<'_> {
     /// Scans the whole working directory, discarding the results of earlier scans.
-    fn read_tree(&mut self, work: BorrowedFd<'_>) {
+    fn read_tree(&mut self, work_dir: BorrowedFd<'_>) {
         self.layout.entries.clear();
         self.undeclared.clear();
         self.inodes.clear();
@@ -151,7 +151,7 @@ impl Reader<'_> {
             // Ignore errors here, because unreadable entries are reported when outputs are
             // collected.
             entry_count += self
-                .read_directory(work, &parent, &mut pending)
+                .read_directory(work_dir, &parent, &mut pending)
                 .unwrap_or(0);
         }
     }
@@ -160,11 +160,11 @@ impl Reader<'_> {
     /// number of entries.
     fn read_directory(
         &mut self,
-        work: BorrowedFd<'_>,
+        work_dir: BorrowedFd<'_>,
         parent: &[u8],
         pending: &mut Vec<Vec<u8>>,
     ) -> io::Result<u64> {
-        let dir = open_path(work, parent)?;
+        let dir = open_path(work_dir, parent)?;
         let mut buffer = [MaybeUninit::uninit(); remove_tree::BUFFER_BYTES];
         let mut names = Vec::new();
         remove_tree::read_entries(dir.as_fd(), &mut buffer, |name, _| {
@@ -212,15 +212,15 @@ impl Reader<'_> {
         file_name: &CString,
         stat: &Stat,
     ) -> Option<Entry> {
-        let bytes = name.as_bytes();
+        let name_bytes = name.as_bytes();
         let mode = self
             .original_modes
             .get(name)
             .copied()
             .unwrap_or(stat.st_mode & 0o7777);
         let is_saved = self.saves_undeclared
-            || self.staged.contains(&bytes)
-            || self.staged.is_restored(&bytes)
+            || self.staged.contains(&name_bytes)
+            || self.staged.is_restored(&name_bytes)
             || self.is_declared(name)
             || self.overlaps_link_target(name);
         let kind = FileType::from_raw_mode(stat.st_mode);
@@ -232,7 +232,7 @@ impl Reader<'_> {
             let leads_to_output = self.run.outputs.iter().any(|output| output.overlaps(name));
             return (is_saved || leads_to_output).then_some(Entry::Directory { mode, modified_ns });
         }
-        if !is_saved || self.staged.is_unchanged(&bytes, stat) {
+        if !is_saved || self.staged.is_unchanged(&name_bytes, stat) {
             return None;
         }
         if kind == FileType::Symlink {
@@ -309,7 +309,7 @@ impl Reader<'_> {
 impl Entry {
     fn restore(
         &self,
-        work: BorrowedFd<'_>,
+        work_dir: BorrowedFd<'_>,
         dir: BorrowedFd<'_>,
         file_name: &CString,
     ) -> io::Result<()> {
@@ -324,7 +324,7 @@ impl Entry {
             }
             Entry::File { mode, holes } => restore_file(dir, file_name, *mode, holes)?,
             Entry::HardLink(first) => {
-                let (first_dir, first) = open_parent(work, first)?;
+                let (first_dir, first) = open_parent(work_dir, first)?;
                 remove()?;
                 crate::second_name::link_or_copy(
                     first_dir.as_fd(),
@@ -387,14 +387,18 @@ fn restore_file(
     Ok(rustix::fs::fchmod(&file, Mode::from_raw_mode(mode))?)
 }
 
-fn find_holes(dir: BorrowedFd<'_>, file_name: &CString, bytes: u64) -> io::Result<Vec<(u64, u64)>> {
+fn find_holes(
+    dir: BorrowedFd<'_>,
+    file_name: &CString,
+    file_length: u64,
+) -> io::Result<Vec<(u64, u64)>> {
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let file = rustix::fs::openat(dir, file_name, flags, Mode::empty())?;
     let (mut holes, mut offset) = (Vec::new(), 0);
-    while offset < bytes && holes.len() < HOLES_MAX {
+    while offset < file_length && holes.len() < HOLES_MAX {
         let hole_start = rustix::fs::seek(&file, SeekFrom::Hole(offset))?;
         offset = match rustix::fs::seek(&file, SeekFrom::Data(hole_start)) {
-            Err(Errno::NXIO) => bytes,
+            Err(Errno::NXIO) => file_length,
             data => data?,
         };
         holes.extend((hole_start < offset).then(|| (hole_start, offset - hole_start)));
@@ -402,26 +406,26 @@ fn find_holes(dir: BorrowedFd<'_>, file_name: &CString, bytes: u64) -> io::Resul
     Ok(holes)
 }
 
-/// Opens the directory at `path` below `work` without following symbolic links.
-fn open_path(work: BorrowedFd<'_>, path: &[u8]) -> io::Result<OwnedFd> {
+/// Opens the directory at `path` below `work_dir` without following symbolic links.
+fn open_path(work_dir: BorrowedFd<'_>, path: &[u8]) -> io::Result<OwnedFd> {
     let mut parts = path
         .split(|byte| *byte == b'/')
         .filter(|part| !part.is_empty());
-    parts.try_fold(open_directory(work, c".")?, |dir, part| {
+    parts.try_fold(open_directory(work_dir, c".")?, |dir, part| {
         open_directory(dir.as_fd(), part)
     })
 }
 
 /// Opens the parent directory of `name` without following symbolic links, creating it if necessary.
 /// Also returns the last component of `name`.
-fn open_parent(work: BorrowedFd<'_>, name: &RelPath) -> io::Result<(OwnedFd, CString)> {
+fn open_parent(work_dir: BorrowedFd<'_>, name: &RelPath) -> io::Result<(OwnedFd, CString)> {
     if name.levels_up() > 0 || name.as_str() == muster_proto::HERE {
         return Err(io::Error::other("the name is not within the sandbox"));
     }
     let name = name.as_bytes();
     let mut parts = name.split(|byte| *byte == b'/');
     let file_name = CString::new(parts.next_back().unwrap_or_default())?;
-    let dir = parts.try_fold(open_directory(work, c".")?, |dir, part| {
+    let dir = parts.try_fold(open_directory(work_dir, c".")?, |dir, part| {
         make_directory(dir.as_fd(), part)?;
         open_directory(dir.as_fd(), part)
     })?;

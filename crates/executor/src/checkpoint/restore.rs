@@ -38,7 +38,7 @@ impl Sandbox {
             .map_err(|error| handle_restore_error(store, file, &error))?;
         self.restore_files(store, run, checkpoint, &|_| true)?;
         layout
-            .apply(self.work.as_fd())
+            .apply(self.work_dir.as_fd())
             .map_err(|error| handle_restore_error(store, file, &error))?;
         for name in layout.names() {
             self.staged.mark_restored(&name.as_bytes());
@@ -127,7 +127,7 @@ impl Sandbox {
         let name = name.as_bytes();
         let mut parts = name.split(|byte| *byte == b'/');
         let file_name = CString::new(parts.next_back().unwrap_or_default())?;
-        let mut dir: OwnedFd = self.work.try_clone()?;
+        let mut dir: OwnedFd = self.work_dir.try_clone()?;
         for part in parts {
             dir = open_directory(dir.as_fd(), part)?;
         }

@@ -32,7 +32,7 @@ pub const SEARCH_STEPS_MAX: u64 = 20_000_000;
 /// together, each directory is read only once.
 #[derive(Clone, Debug)]
 pub struct PathPattern {
-    parts: Vec<String>,
+    components: Vec<String>,
     /// The number of leading components that are directories without a wildcard.
     base_length: usize,
 }
@@ -50,28 +50,31 @@ impl PathPattern {
     /// Parses a relative path in the [`os_text`] encoding.
     pub fn new(text: &str) -> PathPattern {
         let mut parts: Vec<String> = components(text).map(escape_controls).collect();
-        parts.dedup_by(|next, part| next == ANY_DEPTH && part == ANY_DEPTH);
+        parts.dedup_by(|next, component| next == ANY_DEPTH && component == ANY_DEPTH);
         // Replace a trailing `**` with `*`, which is equivalent because a matching directory
         // includes all its contents.
         if let Some(last) = parts.last_mut().filter(|last| *last == ANY_DEPTH) {
             "*".clone_into(last);
         }
-        let first_wildcard = parts.iter().position(|part| is_pattern(part));
+        let first_wildcard = parts.iter().position(|component| is_pattern(component));
         let base_length = first_wildcard.unwrap_or(parts.len().saturating_sub(1));
-        PathPattern { parts, base_length }
+        PathPattern {
+            components: parts,
+            base_length,
+        }
     }
 
     /// Returns the directory before the first wildcard. It may be empty.
     pub fn base(&self) -> String {
-        self.parts[..self.base_length].join("/")
+        self.components[..self.base_length].join("/")
     }
 
     /// Returns whether `name` matches, or is below a directory that matches.
     pub fn covers(&self, name: &str) -> bool {
-        let mut states = self.states_from([0]);
-        components(name).any(|part| {
-            states = self.advance(&states, &os_text::decode(part));
-            states.contains(&self.parts.len())
+        let mut states = self.expand_states([0]);
+        components(name).any(|component| {
+            states = self.advance(&states, &os_text::decode(component));
+            states.contains(&self.components.len())
         })
     }
 
@@ -124,7 +127,7 @@ impl PathPattern {
             ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
         let mut buffer = [MaybeUninit::uninit(); BUFFER_BYTES];
         // Each directory to search has a path prefix, a depth and a set of states.
-        let mut pending = vec![(Vec::new(), 0, self.states_from([self.base_length]))];
+        let mut pending = vec![(Vec::new(), 0, self.expand_states([self.base_length]))];
         let mut is_stopped = false;
         while let Some((prefix, depth, states)) = pending.pop().filter(|_| !is_stopped) {
             if prefix.len() > PATH_BYTES_MAX {
@@ -140,15 +143,19 @@ impl PathPattern {
             };
             let result = read_entries(dir.as_fd(), &mut buffer, |entry, kind| {
                 let mut steps = states.len();
-                let next = self.advance(&states, entry.to_bytes());
-                if next.contains(&self.parts.len()) {
+                let next_states = self.advance(&states, entry.to_bytes());
+                if next_states.contains(&self.components.len()) {
                     is_stopped = visit([&prefix, entry.to_bytes()].concat()).is_break();
-                } else if !next.is_empty()
+                } else if !next_states.is_empty()
                     && matches!(kind, FileType::Directory | FileType::Unknown)
                 {
                     // Opening the subdirectory costs one step per ancestor.
                     steps += depth;
-                    pending.push(([&prefix, entry.to_bytes(), b"/"].concat(), depth + 1, next));
+                    pending.push((
+                        [&prefix, entry.to_bytes(), b"/"].concat(),
+                        depth + 1,
+                        next_states,
+                    ));
                 } else if kind == FileType::Symlink
                     && self.matches_explicit_component(&states, entry.to_bytes())
                 {
@@ -167,8 +174,11 @@ impl PathPattern {
 
     /// Returns whether a component other than `**` matches `name` in one of `states`.
     fn matches_explicit_component(&self, states: &[usize], name: &[u8]) -> bool {
-        let is_single_level =
-            |state: &usize| self.parts.get(*state).is_some_and(|part| part != ANY_DEPTH);
+        let is_single_level = |state: &usize| {
+            self.components
+                .get(*state)
+                .is_some_and(|component| component != ANY_DEPTH)
+        };
         let single_level_states: Vec<usize> =
             states.iter().copied().filter(is_single_level).collect();
         !self.advance(&single_level_states, name).is_empty()
@@ -177,25 +187,29 @@ impl PathPattern {
     /// Returns the states that follow `states` after the component `name`.
     fn advance(&self, states: &[usize], name: &[u8]) -> Vec<usize> {
         let text = os_text::encode_except(name, needs_escaping);
-        self.states_from(states.iter().filter_map(|&state| {
-            let part = self.parts.get(state)?;
-            if part == ANY_DEPTH {
+        self.expand_states(states.iter().filter_map(|&state| {
+            let component = self.components.get(state)?;
+            if component == ANY_DEPTH {
                 return (!name.starts_with(b".")).then_some(state);
             }
             // `WHOLE_DIRECTORY` stands for `--output .`, and matches hidden names too.
-            let is_match = part == WHOLE_DIRECTORY
-                || *os_text::decode(part) == *name
-                || (is_pattern(part) && matches_file_name(part, &text));
+            let is_match = component == WHOLE_DIRECTORY
+                || *os_text::decode(component) == *name
+                || (is_pattern(component) && matches_file_name(component, &text));
             is_match.then_some(state + 1)
         }))
     }
 
     /// Returns `reached`, plus the states that are reachable by skipping a `**`.
-    fn states_from(&self, reached: impl IntoIterator<Item = usize>) -> Vec<usize> {
+    fn expand_states(&self, reached: impl IntoIterator<Item = usize>) -> Vec<usize> {
         let mut states = Vec::new();
         for state in reached {
             states.push(state);
-            if self.parts.get(state).is_some_and(|part| part == ANY_DEPTH) {
+            if self
+                .components
+                .get(state)
+                .is_some_and(|component| component == ANY_DEPTH)
+            {
                 states.push(state + 1);
             }
         }
@@ -206,13 +220,14 @@ impl PathPattern {
 }
 
 fn components(path: &str) -> impl Iterator<Item = &str> {
-    path.split('/').filter(|part| !matches!(*part, "" | "."))
+    path.split('/')
+        .filter(|component| !matches!(*component, "" | "."))
 }
 
 /// Escapes control characters in a pattern component, in the same way as in file names.
-fn escape_controls(part: &str) -> String {
+fn escape_controls(component: &str) -> String {
     let mut escaped = String::new();
-    for character in part.chars() {
+    for character in component.chars() {
         if character.is_control() {
             escaped += &os_text::encode_except(character.to_string().as_bytes(), needs_escaping);
         } else {

@@ -51,7 +51,7 @@ pub(crate) struct Heartbeat {
     renewal_count: u64,
     /// The overlap flags that were already set when the file was created. They are ignored, because
     /// a file system with fixed permissions shows them on every file.
-    fixed_marks: Mode,
+    fixed_flags: Mode,
     renew_at: Time,
 }
 
@@ -66,23 +66,23 @@ impl Heartbeat {
         // Ignore errors, because some file systems have no locks. Other attempts then wait until
         // the file is stale.
         let _ = rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive);
-        let mut beat = Self {
+        let mut heartbeat = Self {
             marker_id: directory_id(&directory.marker)?,
             marker: directory.marker.try_clone()?,
             inode: rustix::fs::fstat(&file)?.st_ino,
             name,
-            fixed_marks: fetch_marks(&file),
+            fixed_flags: fetch_overlap_flags(&file),
             file,
             is_renamed: false,
             renewal_count: 0,
             renew_at: now,
         };
-        beat.renew(now)?;
-        Ok(beat)
+        heartbeat.renew(now)?;
+        Ok(heartbeat)
     }
 
-    fn marks(&self) -> Mode {
-        fetch_marks(&self.file) - self.fixed_marks
+    fn overlap_flags(&self) -> Mode {
+        fetch_overlap_flags(&self.file) - self.fixed_flags
     }
 
     /// Links the file as the claim `name`, which must not exist. Renames the file if hard links are
@@ -131,7 +131,7 @@ fn directory_id(directory: &OwnedFd) -> io::Result<(u64, u64)> {
 
 /// An attempt's exclusive right to write to the user's directory. Dropping the claim releases it.
 pub(crate) struct RunClaim {
-    beat: Option<Heartbeat>,
+    heartbeat: Option<Heartbeat>,
     marker: OwnedFd,
     name: String,
 }
@@ -153,18 +153,20 @@ impl RunClaim {
         directory: &UserDirectory,
         name: &str,
         now: Time,
-        beat: &mut Option<Heartbeat>,
-        other: &mut OtherAttempt,
+        cached_heartbeat: &mut Option<Heartbeat>,
+        other_attempt: &mut OtherAttempt,
     ) -> io::Result<Option<Self>> {
         let marker = directory_id(&directory.marker)?;
-        let mut heartbeat = match beat.take_if(|beat| beat.marker_id == marker) {
+        let mut heartbeat = match cached_heartbeat
+            .take_if(|cached_heartbeat| cached_heartbeat.marker_id == marker)
+        {
             Some(heartbeat) => heartbeat,
             None => Heartbeat::start(directory, now)?,
         };
         heartbeat.renew(now)?;
         let mut link_result = heartbeat.link_as(name);
         if link_result == Err(Errno::EXIST)
-            && may_replace_claim(directory, name, heartbeat.inode, now, other)?
+            && may_replace_claim(directory, name, heartbeat.inode, now, other_attempt)?
         {
             rustix::fs::unlinkat(&directory.marker, name, AtFlags::empty())?;
             link_result = heartbeat.link_as(name);
@@ -172,12 +174,12 @@ impl RunClaim {
         let marker = directory.marker.try_clone()?;
         match link_result {
             Ok(()) => Ok(Some(Self {
-                beat: Some(heartbeat),
+                heartbeat: Some(heartbeat),
                 marker,
                 name: name.to_owned(),
             })),
             Err(Errno::EXIST) => {
-                *beat = Some(heartbeat);
+                *cached_heartbeat = Some(heartbeat);
                 Ok(None)
             }
             Err(errno) => Err(errno.into()),
@@ -186,26 +188,32 @@ impl RunClaim {
 
     /// Writes a heartbeat if one is due. Returns false if the attempt must stop.
     pub fn renew(&mut self, now: Time) -> bool {
-        let Some(beat) = self.beat.as_mut().filter(|beat| now >= beat.renew_at) else {
+        let Some(heartbeat) = self
+            .heartbeat
+            .as_mut()
+            .filter(|heartbeat| now >= heartbeat.renew_at)
+        else {
             return true;
         };
-        if let Err(error) = beat.renew(now) {
+        if let Err(error) = heartbeat.renew(now) {
             tracing::debug!(%error, "other workers may wrongly assume that an in-place attempt has ended");
         }
-        beat.marks().is_empty()
+        heartbeat.overlap_flags().is_empty()
     }
 
     /// Releases the claim. All processes of the attempt must have ended.
     pub fn end(&mut self) -> ClaimEnd {
-        let Some(beat) = self.beat.take() else {
+        let Some(heartbeat) = self.heartbeat.take() else {
             return ClaimEnd::Exclusive(None);
         };
-        if !beat.marks().contains(TAKEN_OVER) {
+        if !heartbeat.overlap_flags().contains(TAKEN_OVER) {
             let _ = rustix::fs::unlinkat(&self.marker, &self.name, AtFlags::empty());
         }
         // Read the flags again after the release, to catch a flag that was set just before it.
-        match beat.marks() {
-            marks if marks.is_empty() => ClaimEnd::Exclusive((!beat.is_renamed).then_some(beat)),
+        match heartbeat.overlap_flags() {
+            marks if marks.is_empty() => {
+                ClaimEnd::Exclusive((!heartbeat.is_renamed).then_some(heartbeat))
+            }
             SPOILED => ClaimEnd::BothStopped,
             _ if self.spoil_successor() == Ok(true) => ClaimEnd::BothStopped,
             _ => ClaimEnd::OtherEnded,
@@ -225,14 +233,14 @@ impl RunClaim {
             .map(File::from)
         };
         // Fetch the directory's attributes, to make an NFS client drop its cached entries.
-        fetch_marks(&self.marker);
+        fetch_overlap_flags(&self.marker);
         let file = open()?;
-        if fetch_marks(&file).contains(TAKEN_OVER) {
+        if fetch_overlap_flags(&file).contains(TAKEN_OVER) {
             return Ok(false);
         }
         rustix::fs::fchmod(&file, Mode::RUSR | Mode::WUSR | SPOILED)?;
-        fetch_marks(&self.marker);
-        Ok(fetch_marks(&open()?) == SPOILED)
+        fetch_overlap_flags(&self.marker);
+        Ok(fetch_overlap_flags(&open()?) == SPOILED)
     }
 
     /// Returns whether a later attempt at the task has already started. Otherwise records this attempt.
@@ -291,7 +299,7 @@ impl Drop for RunClaim {
 
 /// Reads a heartbeat file's overlap flags, bypassing the attribute cache. Requesting the
 /// modification time also makes an NFS client flush the last heartbeat.
-fn fetch_marks(file: impl std::os::fd::AsFd) -> Mode {
+fn fetch_overlap_flags(file: impl std::os::fd::AsFd) -> Mode {
     let uncached_stat = rustix::fs::statx(
         &file,
         "",
@@ -311,7 +319,7 @@ fn may_replace_claim(
     name: &str,
     our_inode: u64,
     now: Time,
-    other: &mut OtherAttempt,
+    other_attempt: &mut OtherAttempt,
 ) -> io::Result<bool> {
     let flags = OFlags::RDWR | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let mut file = match rustix::fs::openat(&directory.marker, name, flags, Mode::empty()) {
@@ -331,7 +339,7 @@ fn may_replace_claim(
     if is_unlocked && is_from_this_host {
         return Ok(true);
     }
-    let is_stale = other.is_stale(contents, now);
+    let is_stale = other_attempt.is_stale(contents, now);
     if is_stale {
         rustix::fs::fchmod(&file, Mode::RUSR | Mode::WUSR | TAKEN_OVER)?;
     }

@@ -29,9 +29,9 @@ impl SlotSupervisor<'_> {
         program: &mut RunningProgram,
         periodic_work: &mut PeriodicWork,
     ) -> io::Result<LinkState> {
-        self.space.begin_run();
-        let link = self.watch_program(run, program, periodic_work)?;
-        if self.space.is_running_out() {
+        self.space_watch.begin_run();
+        let link_state = self.watch_program(run, program, periodic_work)?;
+        if self.space_watch.is_running_out() {
             self.measure_space();
         }
         if let (Some(_), Some((_, exit_time))) = (&program.stop, &mut program.exit) {
@@ -40,10 +40,10 @@ impl SlotSupervisor<'_> {
             *exit_time = self.clock.now();
         }
         self.disarm_if_childless()?;
-        match link {
+        match link_state {
             // A batch system may have signalled the task before it signals the worker.
             LinkState::Open => self.wait_for_late_sigterm(run, program),
-            LinkState::Closed => Ok(link),
+            LinkState::Closed => Ok(link_state),
         }
     }
 
@@ -54,16 +54,13 @@ impl SlotSupervisor<'_> {
         periodic_work: &mut PeriodicWork,
     ) -> io::Result<LinkState> {
         loop {
-            if self.space.next_check <= self.clock.now() {
+            if self.space_watch.next_check <= self.clock.now() {
                 self.measure_space();
             }
             let waited_from = self.clock.now();
             let ready = self.wait_ready(self.poll_timeout(program, run))?;
             program.record_wait(waited_from);
-            if self
-                .flush_at
-                .is_some_and(|deadline| deadline <= self.clock.now())
-            {
+            if self.flush_at.is_some_and(|due| due <= self.clock.now()) {
                 self.flush()?;
             }
             if ready.is_server_ready && self.poll_server(program)? {
@@ -71,7 +68,7 @@ impl SlotSupervisor<'_> {
             }
             if ready.has_exited_children && self.reap_children(run, program)? {
                 if run.call.is_some() {
-                    self.server = None;
+                    self.function_server = None;
                     program.fail_if_unanswered();
                 }
                 return Ok(LinkState::Open);
@@ -101,9 +98,10 @@ impl SlotSupervisor<'_> {
             if self.streams.exceed_limit(run)? {
                 program.stop(ExitReason::TooMuchOutput, Span::ZERO);
             }
-            if let Some(reason) = program
-                .watch
-                .check(&self.clock, &self.group, &mut self.guard)
+            if let Some(reason) =
+                program
+                    .usage_watch
+                    .check(&self.clock, &self.cgroup, &mut self.guard)
             {
                 // There is no grace period, because other tasks on the host need the memory now.
                 program.stop(reason, Span::ZERO);
@@ -132,7 +130,7 @@ impl SlotSupervisor<'_> {
     /// Reaps exited children, and returns whether the task's last process has exited. Processes
     /// that outlive the program get a short delay or the grace period to exit.
     fn reap_children(&mut self, run: &RunSpec, program: &mut RunningProgram) -> io::Result<bool> {
-        sys::drain_signals(self.signals.as_fd());
+        sys::drain_signals(self.child_signals.as_fd());
         let remaining_children = program.reap_all()?;
         if program.exit.is_none() {
             return Ok(false);
@@ -160,7 +158,7 @@ impl SlotSupervisor<'_> {
     /// killed if it is not reusable or has left processes behind.
     fn poll_server(&mut self, program: &mut RunningProgram) -> io::Result<bool> {
         match self
-            .server
+            .function_server
             .as_mut()
             .map_or(CallState::Pending, FunctionServer::poll)
         {
@@ -174,7 +172,7 @@ impl SlotSupervisor<'_> {
                 // A dying server's socket closes just before its exit is visible. Wait briefly, so
                 // that its own exit status is reported instead of the kill that follows.
                 poll(
-                    &mut [PollFd::new(&self.signals, PollFlags::IN)],
+                    &mut [PollFd::new(&self.child_signals, PollFlags::IN)],
                     Some(&SERVER_EXIT_TIMEOUT),
                 )
                 .or_else(|error| match error {
@@ -210,7 +208,7 @@ impl SlotSupervisor<'_> {
         let flush_in = self.flush_at.map(|deadline| self.clock.until(deadline));
         program
             .poll_timeout(run)
-            .min(self.clock.until(self.space.next_check))
+            .min(self.clock.until(self.space_watch.next_check))
             .min(flush_in.unwrap_or(Duration::MAX))
     }
 
@@ -221,7 +219,7 @@ impl SlotSupervisor<'_> {
     ) -> io::Result<()> {
         // Keep the socket open until the server is dead, so that the server cannot react to
         // end-of-file.
-        let _server = self.server.take();
+        let _server = self.function_server.take();
         // Kill all descendants, wait for one child, and reap the other dead ones. Repeat as needed.
         let mut wait_mode = WaitMode::Block;
         loop {
@@ -243,7 +241,7 @@ impl SlotSupervisor<'_> {
         }
         if program.is_none() {
             // Do not charge the function server's IO to the next task.
-            self.io.take();
+            self.io_counter.take();
         }
         self.guard.disarm()
     }
@@ -252,7 +250,7 @@ impl SlotSupervisor<'_> {
     /// only while there are processes to kill, so this does nothing while a function server is
     /// running.
     pub(super) fn disarm_if_childless(&mut self) -> io::Result<()> {
-        if self.server.is_none() {
+        if self.function_server.is_none() {
             self.guard.disarm()?;
         }
         Ok(())

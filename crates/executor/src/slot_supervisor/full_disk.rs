@@ -2,7 +2,7 @@
 //! that the task can be retried elsewhere (guarantee W4).
 //!
 //! The worker's content store remembers for all slots when the disk was last full. The store's
-//! `note_full_disk` tests the disk, updates that time if the disk is full, and returns whether it
+//! `record_if_disk_full` tests the disk, updates that time if the disk is full, and returns whether it
 //! is.
 
 use std::io;
@@ -25,15 +25,15 @@ impl SlotSupervisor<'_> {
         let space = space.flatten().unwrap_or(DiskSpace::UNKNOWN);
         // `add` returns true if free space was running out and has reappeared, which suggests that
         // the disk was full between the two samples.
-        if self.space.add(self.clock.now(), space) {
-            self.record_full_disk();
+        if self.space_watch.add(self.clock.now(), space) {
+            self.assume_disk_was_full();
         } else if space.free_bytes == 0 {
-            self.store.note_full_disk();
+            self.store.record_if_disk_full();
         }
     }
 
     /// Records in the store that the disk was full just now, without testing the disk.
-    fn record_full_disk(&self) {
+    fn assume_disk_was_full(&self) {
         self.store.note_error(&io::Error::from(Errno::NOSPC).into());
     }
 
@@ -50,13 +50,13 @@ impl SlotSupervisor<'_> {
             return Ok(true);
         }
         // Trust a "disk full" message on standard error only if this disk's free space fell.
-        if self.space.has_shrunk() && self.streams.mentions_full_disk()? {
-            self.record_full_disk();
+        if self.space_watch.has_shrunk() && self.streams.mentions_full_disk()? {
+            self.assume_disk_was_full();
         }
         // Test the disk first, and read the recorded time second. Suppose that another slot frees
         // space just before our test. That slot records the full disk before it frees anything, so
         // our second step finds the record. In the opposite order, both steps could miss it.
-        if self.store.note_full_disk() {
+        if self.store.record_if_disk_full() {
             return Ok(true);
         }
         let run_ms = self.clock.now().since(start).0 / 1_000;

@@ -54,11 +54,11 @@ impl SlotSupervisor<'_> {
         run: &RunSpec,
         program: &mut RunningProgram,
     ) -> io::Result<LinkState> {
-        let shares_signals = run
+        let may_be_signalled_first = run
             .checkpoint
             .as_ref()
             .is_some_and(|spec| spec.shares_signals);
-        if !shares_signals || checkpoint_outputs(run).next().is_none() {
+        if !may_be_signalled_first || checkpoint_outputs(run).next().is_none() {
             return Ok(LinkState::Open);
         }
         let now = self.clock.now();
@@ -77,18 +77,18 @@ impl SlotSupervisor<'_> {
             {
                 return Ok(LinkState::Closed);
             }
-            sys::drain_signals(self.signals.as_fd());
+            sys::drain_signals(self.child_signals.as_fd());
         }
         Ok(LinkState::Open)
     }
 
-    /// Decides whether to take a snapshot of a finished run. `before` is the state of its
+    /// Decides whether to take a snapshot of a finished run. `hashes_at_start` is the state of its
     /// checkpoint files in `dir` when it started.
     pub(super) fn choose_checkpoint_action(
         &self,
         run: &RunSpec,
         program: &RunningProgram,
-        before: Option<&CheckpointHashes>,
+        hashes_at_start: Option<&CheckpointHashes>,
         dir: BorrowedFd<'_>,
     ) -> io::Result<CheckpointAction> {
         let is_stopped = matches!(
@@ -97,7 +97,8 @@ impl SlotSupervisor<'_> {
         );
         let requests_restart =
             program.requests_restart() && (is_stopped || program.stop_reason().is_none());
-        let Some(before) = before.filter(|_| is_stopped || requests_restart) else {
+        let Some(hashes_at_start) = hashes_at_start.filter(|_| is_stopped || requests_restart)
+        else {
             return Ok(CheckpointAction::NotDue);
         };
         // A SIGTERM from outside Muster, for example from the batch system, kills pipeline filters
@@ -124,7 +125,11 @@ impl SlotSupervisor<'_> {
         // A task without checkpoint files has nothing to save, and gets an empty snapshot.
         let has_saved = checkpoint_outputs(run).next().is_none()
             || is_complete
-                && before.has_changed(dir, run, program.exit_code() == Some(EXIT_CODE_RESTART));
+                && hashes_at_start.has_changed(
+                    dir,
+                    run,
+                    program.exit_code() == Some(EXIT_CODE_RESTART),
+                );
         Ok(if has_saved {
             CheckpointAction::Snapshot
         } else if is_complete {

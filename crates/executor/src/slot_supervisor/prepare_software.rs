@@ -48,7 +48,7 @@ impl SlotSupervisor<'_> {
         if !self.wait_ready(LOCK_RETRY_INTERVAL)?.has_message {
             // Drain any SIGCHLD left from an earlier task, which would otherwise turn this wait
             // into a busy loop.
-            sys::drain_signals(self.signals.as_fd());
+            sys::drain_signals(self.child_signals.as_fd());
             return Ok(Ok(()));
         }
         // No process runs yet. This placeholder only records a cancellation from the worker.
@@ -94,7 +94,7 @@ impl SlotSupervisor<'_> {
         let mut program = self.track_program(&default_spec, pid, self.clock.now(), false);
         require_open(self.wait_for_end(&default_spec, &mut program, &mut PeriodicWork::None)?)?;
         // Do not charge the IO of `conda-unpack` to the task.
-        self.io.take();
+        self.io_counter.take();
         Ok(
             match (program.stop.and_then(|stop| stop.reason), program.exit) {
                 (Some(ExitReason::Stopped), _) => Err(ExitReason::Cancelled),

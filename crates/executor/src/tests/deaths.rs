@@ -15,22 +15,22 @@ fn task_exit_or_cancel_kills_all_processes() {
         let world = World::confined(&name, confinement);
         let mut supervisor = world.supervisor(0);
         assert_eq!(supervisor.link.confinement, confinement);
-        let mark = unique_marker(&name);
+        let marker = unique_marker(&name);
         let mut run = sh(
             "(setsid sh -c '(touch here; sleep 1000; :) &' &); while ! [ -e here ]; do :; done; exit 5",
         );
-        run.environment.push(("MARK".into(), mark.clone()));
+        run.environment.push(("MARK".into(), marker.clone()));
         // The script exits with status 5 as soon as its daemon is running.
         assert_eq!(supervisor.run(&run).reason, ExitReason::Exited(5));
-        assert!(find_marked_processes(&mark).is_empty());
-        supervisor.start(&task_with_daemons(&mark));
-        wait_for_daemons(&world.sandbox(0), &mark);
+        assert!(find_marked_processes(&marker).is_empty());
+        supervisor.start(&task_with_daemons(&marker));
+        wait_for_daemons(&world.sandbox(0), &marker);
         supervisor.send(&ToSupervisor::Cancel {
             run_id: 1,
             grace_max: Span::ZERO,
         });
         assert_eq!(supervisor.receive_result().reason, ExitReason::Cancelled);
-        assert!(find_marked_processes(&mark).is_empty());
+        assert!(find_marked_processes(&marker).is_empty());
         assert_eq!(supervisor.sh("ls -A").stdout, CapturedStream::default());
         world.close();
     }
@@ -42,15 +42,15 @@ fn supervisor_death_kills_task_and_slot_recovers() {
         let name = format!("supervisor-{}", confinement as u8);
         let world = World::confined(&name, confinement);
         let mut supervisor = world.supervisor(0);
-        let mark = unique_marker(&name);
-        supervisor.start(&task_with_daemons(&mark));
-        wait_for_daemons(&world.sandbox(0), &mark);
+        let marker = unique_marker(&name);
+        supervisor.start(&task_with_daemons(&marker));
+        wait_for_daemons(&world.sandbox(0), &marker);
         for supervisor in world.supervisors() {
             rustix::process::kill_process(supervisor, Signal::KILL).expect("killed");
         }
         assert_eq!(supervisor.receive(), None);
         wait_until("the daemons are dead", || {
-            find_marked_processes(&mark).is_empty()
+            find_marked_processes(&marker).is_empty()
         });
         assert_eq!(
             world.supervisor(0).sh("ls -A").reason,
@@ -71,15 +71,15 @@ fn unprivileged_tasks_leave_no_processes_with_or_without_user_namespace() {
         let (world, user) = unprivileged_world(&root, user_namespace);
         let mut supervisor = world.supervisor(0);
         assert_eq!(supervisor.link.confinement, expected);
-        let mark = unique_marker(&name);
-        supervisor.start(&task_with_daemons(&mark));
-        wait_for_daemons(&world.sandbox(0), &mark);
+        let marker = unique_marker(&name);
+        supervisor.start(&task_with_daemons(&marker));
+        wait_for_daemons(&world.sandbox(0), &marker);
         supervisor.send(&ToSupervisor::Cancel {
             run_id: 1,
             grace_max: Span::ZERO,
         });
         assert_eq!(supervisor.receive_result().reason, ExitReason::Cancelled);
-        assert!(find_marked_processes(&mark).is_empty());
+        assert!(find_marked_processes(&marker).is_empty());
         let finished = supervisor.run(&with_outputs(
             sh("id -u; mkdir d; echo 1 > d/f; chmod 0 d; echo 2 > g"),
             &["g"],
@@ -134,11 +134,11 @@ fn unprivileged_world(root: &Path, user_namespace: bool) -> (World, u32) {
 fn restarting_slot_kills_its_previous_task() {
     let world = World::new("again");
     let mut supervisor = world.supervisor(0);
-    let mark = unique_marker("again");
-    supervisor.start(&task_with_daemons(&mark));
-    wait_for_daemons(&world.sandbox(0), &mark);
+    let marker = unique_marker("again");
+    supervisor.start(&task_with_daemons(&marker));
+    wait_for_daemons(&world.sandbox(0), &marker);
     let mut new_supervisor = world.supervisor(0);
-    assert!(find_marked_processes(&mark).is_empty());
+    assert!(find_marked_processes(&marker).is_empty());
     assert_eq!(supervisor.receive(), None);
     assert_eq!(new_supervisor.sh("ls -A").stdout, CapturedStream::default());
     world.close();
@@ -148,12 +148,12 @@ fn restarting_slot_kills_its_previous_task() {
 fn closing_supervisor_link_kills_task() {
     let world = World::new("link");
     let mut supervisor = world.supervisor(0);
-    let mark = unique_marker("link");
-    supervisor.start(&task_with_daemons(&mark));
-    wait_for_daemons(&world.sandbox(0), &mark);
+    let marker = unique_marker("link");
+    supervisor.start(&task_with_daemons(&marker));
+    wait_for_daemons(&world.sandbox(0), &marker);
     drop(supervisor);
     wait_until("the daemons are dead", || {
-        find_marked_processes(&mark).is_empty()
+        find_marked_processes(&marker).is_empty()
     });
     world.close();
 }
@@ -162,13 +162,13 @@ fn closing_supervisor_link_kills_task() {
 fn fork_server_death_kills_task() {
     let world = World::new("server");
     let mut supervisor = world.supervisor(0);
-    let mark = unique_marker("server");
-    supervisor.start(&task_with_daemons(&mark));
-    wait_for_daemons(&world.sandbox(0), &mark);
+    let marker = unique_marker("server");
+    supervisor.start(&task_with_daemons(&marker));
+    wait_for_daemons(&world.sandbox(0), &marker);
     send_signal(world.fork_server_pid(), Signal::KILL);
     assert_eq!(supervisor.receive(), None);
     wait_until("the daemons are dead", || {
-        find_marked_processes(&mark).is_empty()
+        find_marked_processes(&marker).is_empty()
     });
     let mut new_supervisor = world.supervisor(1);
     assert_eq!(
@@ -234,20 +234,20 @@ fn worker_death_kills_task_in_any_kill_order() {
     {
         let name = kill_order.replace(' ', "-") + confinement;
         let root = create_test_dir(&name);
-        let mark = unique_marker(&name);
+        let marker = unique_marker(&name);
         let mut worker = test_binary_command(
             "tests::worker_process",
-            &[WORKER, &root.to_string_lossy(), &mark, confinement],
+            &[WORKER, &root.to_string_lossy(), &marker, confinement],
         )
         .stdout(Stdio::piped())
         .spawn()
         .expect("a worker");
         let fork_server = read_fork_server_pid(&mut worker);
-        wait_for_daemons(&root.join("slots/0/box"), &mark);
+        wait_for_daemons(&root.join("slots/0/box"), &marker);
         let supervisor = children(fork_server)[0];
         let pid = |number: u32| Pid::from_raw(number as i32).expect("a pid");
         if kill_order.starts_with("supervisor server") {
-            wait_for_registered_groups(supervisor, &mark);
+            wait_for_registered_groups(supervisor, &marker);
         }
         if kill_order.ends_with("stopped") {
             rustix::process::kill_process(pid(fork_server), Signal::STOP).expect("stopped");
@@ -264,7 +264,7 @@ fn worker_death_kills_task_in_any_kill_order() {
             let _ = rustix::process::kill_process(victim, Signal::KILL);
         }
         worker.wait().expect("the worker is reaped");
-        wait_until(kill_order, || find_marked_processes(&mark).is_empty());
+        wait_until(kill_order, || find_marked_processes(&marker).is_empty());
         wait_until("the server is dead", || is_dead(fork_server));
         super::super::remove_tree::remove_tree(&root).expect("removed");
     }
@@ -303,15 +303,15 @@ fn task_that_kills_its_supervisor_dies_without_affecting_other_slots() {
     let [mut killer, mut neighbour] = [0, 1].map(|slot| world.supervisor(slot));
     neighbour.start(&sh("touch ready; until [ -e end ]; do sleep 0.01; done"));
     wait_for_file(&world.sandbox(1).join("ready"));
-    let mark = unique_marker("kills-parent");
+    let marker = unique_marker("kills-parent");
     let mut run = sh("setsid -f sleep 1000; kill -9 $PPID; sleep 1000");
-    run.environment.push(("MARK".into(), mark.clone()));
+    run.environment.push(("MARK".into(), marker.clone()));
 
     killer.start(&run);
 
     assert_eq!(killer.receive(), None);
     wait_until("the task is dead", || {
-        find_marked_processes(&mark).is_empty()
+        find_marked_processes(&marker).is_empty()
     });
     fs::write(world.sandbox(1).join("end"), "").expect("a file");
     assert_eq!(neighbour.receive_result().reason, ExitReason::Exited(0));
@@ -320,8 +320,8 @@ fn task_that_kills_its_supervisor_dies_without_affecting_other_slots() {
 
 /// Waits until the supervisor has registered all of the task's process groups. For each group, its
 /// `OrphanGuard` opens a pipe that makes the kernel kill the group when the supervisor dies.
-fn wait_for_registered_groups(supervisor: Pid, mark: &str) {
-    let pids = find_marked_processes(mark)
+fn wait_for_registered_groups(supervisor: Pid, marker: &str) {
+    let pids = find_marked_processes(marker)
         .into_iter()
         .filter_map(Pid::from_raw);
     let groups =

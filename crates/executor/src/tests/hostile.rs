@@ -118,7 +118,7 @@ impl Fixture {
     }
 
     /// Builds a run with both inputs, the outputs `names`, and `PROTECTED` in its environment.
-    fn run(&self, script: &str, names: &[&str]) -> RunSpec {
+    fn build_run(&self, script: &str, names: &[&str]) -> RunSpec {
         let mut run = with_outputs(sh(script), names);
         run.inputs.clone_from(&self.inputs);
         let protected = self
@@ -137,7 +137,7 @@ impl Fixture {
             return;
         }
         println!("{}", case.name);
-        let mut run = self.run(case.script, case.outputs);
+        let mut run = self.build_run(case.script, case.outputs);
         run.output_bytes_max = case.output_bytes_max;
         let finished = self.supervisor.run(&run);
         if finished.reason == ExitReason::Exited(EXIT_UNSUPPORTED) {
@@ -195,7 +195,7 @@ impl Fixture {
             );
         }
         self.inputs = self.world.hostile_inputs();
-        let run = self.run(FOLLOW_UP_SCRIPT, &["left"]);
+        let run = self.build_run(FOLLOW_UP_SCRIPT, &["left"]);
         let finished = self.supervisor.run(&run);
         assert_eq!(
             finished.reason,

@@ -114,10 +114,10 @@ fn a_worker_that_sees_another_directory_does_not_run_the_task() {
 fn a_task_runs_if_its_marker_inherited_the_setgid_bit() {
     let world = World::new("setgid");
     let mut supervisor = world.supervisor(0);
-    let place = create_user_directory(&world);
-    rustix::fs::chmod(&place.marker, 0o2700.into()).expect("the mode is set");
+    let user_dir = create_user_directory(&world);
+    rustix::fs::chmod(&user_dir.marker, 0o2700.into()).expect("the mode is set");
 
-    let finished = supervisor.run(&in_place(sh("echo ran"), &place));
+    let finished = supervisor.run(&in_place(sh("echo ran"), &user_dir));
 
     assert_eq!(text(&finished.stdout), "ran\n");
     world.close();

@@ -112,9 +112,9 @@ fn internal_symlinks_are_returned_as_contents_or_as_links() {
     let archive = &finished.outputs[1];
     assert_eq!(archive.name.as_str(), "outputs.tar");
     assert!(archive.is_archive() && archive.is_for_user());
-    let pack = world.contents(archive.file.digest);
-    let mut pack = tar::Archive::new(&pack[..]);
-    let entries = pack.entries().expect("an archive").map(|entry| {
+    let tar_file = world.contents(archive.file.digest);
+    let mut tar_file = tar::Archive::new(&tar_file[..]);
+    let entries = tar_file.entries().expect("an archive").map(|entry| {
         let entry = entry.expect("an entry");
         let target = entry.link_name_bytes().map(|target| target.into_owned());
         (entry.path_bytes().into_owned(), target)
@@ -136,10 +136,10 @@ fn many_outputs_are_packed_into_one_archive() {
         &["d"],
     ));
     assert_eq!(finished.reason, ExitReason::Exited(0));
-    let pack = finished.outputs.last().expect("an archive");
-    assert!(pack.is_archive() && pack.is_for_user());
-    let pack = world.contents(pack.file.digest);
-    let packed_count = tar::Archive::new(&pack[..])
+    let tar_file = finished.outputs.last().expect("an archive");
+    assert!(tar_file.is_archive() && tar_file.is_for_user());
+    let tar_file = world.contents(tar_file.file.digest);
+    let packed_count = tar::Archive::new(&tar_file[..])
         .entries()
         .expect("an archive")
         .count();

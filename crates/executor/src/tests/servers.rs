@@ -133,16 +133,16 @@ fn server_without_valid_answer_fails_call_and_is_replaced() {
 #[test]
 fn server_is_killed_if_not_reusable_or_it_leaks_processes() {
     let world = World::new("leaves");
-    let mark = unique_marker("leaves");
+    let marker = unique_marker("leaves");
     let mut supervisor = world.supervisor(0);
-    let orphan = "if os.fork() == 0:\n  if os.fork() == 0:\n    os.setsid(); time.sleep(1000)\n  os._exit(0)\nos.wait()";
-    for script in ["stays = 0", orphan] {
+    let start_daemon = "if os.fork() == 0:\n  if os.fork() == 0:\n    os.setsid(); time.sleep(1000)\n  os._exit(0)\nos.wait()";
+    for script in ["stays = 0", start_daemon] {
         let mut run = call(&[script]);
-        run.environment.push(("MARK".into(), mark.clone()));
+        run.environment.push(("MARK".into(), marker.clone()));
         let first = supervisor.run(&run);
         assert_eq!(first.reason, ExitReason::Exited(0), "{script}");
         // `[0; 0]` is an empty list of PIDs.
-        assert_eq!(find_marked_processes(&mark), [0; 0], "{script}");
+        assert_eq!(find_marked_processes(&marker), [0; 0], "{script}");
         let next = supervisor.run(&run);
         assert_eq!(next.reason, ExitReason::Exited(0));
         assert_ne!(
@@ -157,35 +157,35 @@ fn server_is_killed_if_not_reusable_or_it_leaks_processes() {
 #[test]
 fn a_server_ends_before_another_program_runs() {
     let world = World::new("beside");
-    let mark = unique_marker("beside");
+    let marker = unique_marker("beside");
     let mut supervisor = world.supervisor(0);
     let mut run = call(&["pass"]);
-    run.environment.push(("MARK".into(), mark.clone()));
+    run.environment.push(("MARK".into(), marker.clone()));
     supervisor.run(&run);
     assert_eq!(
-        find_marked_processes(&mark).len(),
+        find_marked_processes(&marker).len(),
         1,
         "the server stays alive"
     );
     assert_eq!(supervisor.sh("exit 4").reason, ExitReason::Exited(4));
-    assert_eq!(find_marked_processes(&mark), [0; 0]);
+    assert_eq!(find_marked_processes(&marker), [0; 0]);
     supervisor.run(&run);
     // A run with a different environment gets a new server.
     let other = supervisor.run(&call(&[
         "os.write(1, os.environ.get('MARK', 'none').encode())",
     ]));
     assert_eq!(pid_and_output(&other).1, "none");
-    assert_eq!(find_marked_processes(&mark), [0; 0]);
+    assert_eq!(find_marked_processes(&marker), [0; 0]);
     world.close();
 }
 
 #[test]
 fn cancellation_and_limits_apply_to_calls() {
     let world = World::new("limits");
-    let mark = unique_marker("limits");
+    let marker = unique_marker("limits");
     let mut supervisor = world.supervisor(0);
     let mut run = call(&["open('begun', 'w').close(); time.sleep(1000)"]);
-    run.environment.push(("MARK".into(), mark.clone()));
+    run.environment.push(("MARK".into(), marker.clone()));
     supervisor.start(&run);
     let started_file = world.sandbox(0).join("begun");
     wait_until("the call has started", || started_file.exists());
@@ -194,7 +194,7 @@ fn cancellation_and_limits_apply_to_calls() {
         grace_max: Span::ZERO,
     });
     assert_eq!(supervisor.receive_result().reason, ExitReason::Cancelled);
-    assert_eq!(find_marked_processes(&mark), [0; 0]);
+    assert_eq!(find_marked_processes(&marker), [0; 0]);
     run.wall_max = Some(Span::millis(300));
     assert_eq!(supervisor.run(&run).reason, ExitReason::TimedOut);
     let mut run = call(&["os.write(1, b'x' * 5000)"]);
@@ -222,11 +222,11 @@ fn cancellation_and_limits_apply_to_calls() {
 fn a_server_that_dies_between_calls_is_replaced() {
     let world = World::new("between");
     let mut supervisor = world.supervisor(0);
-    let mark = unique_marker("between");
+    let marker = unique_marker("between");
     let mut run = call(&["pass"]);
-    run.environment.push(("MARK".into(), mark.clone()));
+    run.environment.push(("MARK".into(), marker.clone()));
     let first_pid = pid_and_output(&supervisor.run(&run)).0;
-    let servers = find_marked_processes(&mark);
+    let servers = find_marked_processes(&marker);
     for pid in &servers {
         let pid = Pid::from_raw(*pid).expect("a process");
         rustix::process::kill_process(pid, Signal::KILL).expect("killed");
@@ -260,16 +260,16 @@ fn missing_server_program_is_reported_as_not_found() {
 fn an_idle_server_and_its_child_end_with_the_fork_server() {
     let world = World::confined("server-orphan", Confinement::Subreaper);
     let mut supervisor = world.supervisor(0);
-    let mark = unique_marker("server-orphan");
+    let marker = unique_marker("server-orphan");
     // The server answers, and its forked child keeps sleeping in a new session.
     let mut run = call(&["os.fork() or (os.setsid(), time.sleep(1000))"]);
-    run.environment.push(("MARK".into(), mark.clone()));
+    run.environment.push(("MARK".into(), marker.clone()));
     assert_eq!(supervisor.run(&run).reason, ExitReason::Exited(0));
-    assert_eq!(find_marked_processes(&mark).len(), 2);
+    assert_eq!(find_marked_processes(&marker).len(), 2);
 
     send_signal(world.fork_server_pid(), Signal::KILL);
 
     assert_eq!(supervisor.receive(), None);
-    assert!(find_marked_processes(&mark).is_empty());
+    assert!(find_marked_processes(&marker).is_empty());
     world.close();
 }

@@ -370,12 +370,12 @@ fn archive_counts_towards_file_limit_but_not_disk_quota() {
     let many = (0..600).fold(RawArchive::new(), |builder, n| {
         builder.file(&format!("f{n}"), "")
     });
-    let mut false_size = Header::new_gnu();
-    false_size.as_mut_bytes()[..3].copy_from_slice(b"lie");
-    false_size.set_entry_type(EntryType::Regular);
-    false_size.set_size(u64::MAX >> 1);
-    false_size.set_mode(0o644);
-    false_size.set_cksum();
+    let mut huge_size_header = Header::new_gnu();
+    huge_size_header.as_mut_bytes()[..3].copy_from_slice(b"lie");
+    huge_size_header.set_entry_type(EntryType::Regular);
+    huge_size_header.set_size(u64::MAX >> 1);
+    huge_size_header.set_mode(0o644);
+    huge_size_header.set_cksum();
     let mut run_with_archive = |contents: &[u8]| {
         let mut run = sh("true");
         run.disk_bytes_max = Some(1 << 20);
@@ -384,15 +384,15 @@ fn archive_counts_towards_file_limit_but_not_disk_quota() {
         supervisor.run(&run).reason
     };
     assert_eq!(run_with_archive(&gzipped(&large)), ExitReason::Exited(0));
-    let (many, false_size) = (
+    let (many, huge_size_header) = (
         run_with_archive(&many.finish()),
-        run_with_archive(false_size.as_bytes()),
+        run_with_archive(huge_size_header.as_bytes()),
     );
     let resource = Resource::Files;
     assert!(matches!(many, ExitReason::Exhausted { resource: found, .. } if found == resource));
     assert!(
-        matches!(false_size, ExitReason::BadArchive { .. }),
-        "{false_size:?}"
+        matches!(huge_size_header, ExitReason::BadArchive { .. }),
+        "{huge_size_header:?}"
     );
     assert_eq!(supervisor.sh("ls -A").stdout, CapturedStream::default());
     world.close();

@@ -101,13 +101,13 @@ async fn dispatch(args: &DispatchArgs) -> Result<DispatchResults, CommandError> 
         .cores
         .unwrap_or_else(|| (host_cores / args.workers.max(1)).max(1));
     let clock = Clock::start();
-    let bare_runs = if args.null {
+    let baseline_runs = if args.null {
         0
     } else {
         args.tasks.clamp(2, 4_000)
     };
-    let bare_loop = || bare_loop(clock, &args.program, bare_runs / 2);
-    let bare_before = bare_loop()?;
+    let bare_loop = || bare_loop(clock, &args.program, baseline_runs / 2);
+    let first_half_seconds = bare_loop()?;
     let scratch = command_scratch(Cleanup::Remove)?;
     let plan = FederationPlan {
         sites: 1,
@@ -126,18 +126,19 @@ async fn dispatch(args: &DispatchArgs) -> Result<DispatchResults, CommandError> 
     } else {
         Command::Exec(program_argv(&args.program)?)
     };
-    let before = cpu_time::by_role();
+    let cpu_before = cpu_time::by_role();
     let (seconds, failed) = run_burst(clock, client, &template(command), args.tasks).await?;
     let mut processor_us = cpu_time::by_role();
     for (role, seconds) in &mut processor_us {
-        let used = *seconds - before.get(role).copied().unwrap_or(0.0);
+        let used = *seconds - cpu_before.get(role).copied().unwrap_or(0.0);
         *seconds = 1e6 * used / f64::from(args.tasks);
     }
     let master_rss_bytes = client.status().await?.rss_bytes;
     federation.stop().await;
-    let bare_seconds = bare_before + bare_loop()?;
+    let baseline_seconds = first_half_seconds + bare_loop()?;
     // The baseline was measured in two halves, each rounded down to a whole number of runs.
-    let spawn_limit_per_s = (!args.null).then(|| f64::from(bare_runs / 2 * 2) / bare_seconds);
+    let spawn_limit_per_s =
+        (!args.null).then(|| f64::from(baseline_runs / 2 * 2) / baseline_seconds);
     let tasks_per_s = f64::from(args.tasks) / seconds;
     Ok(DispatchResults {
         schema: "muster.bench.dispatch/1",
@@ -190,8 +191,11 @@ async fn run_burst(
     template: &Template,
     tasks: u32,
 ) -> Result<(f64, u64), CommandError> {
-    let before = client.status().await?.tasks.submitted;
-    let (first, last) = (TaskId(before + 1), TaskId(before + u64::from(tasks)));
+    let earlier_tasks = client.status().await?.tasks.submitted;
+    let (first, last) = (
+        TaskId(earlier_tasks + 1),
+        TaskId(earlier_tasks + u64::from(tasks)),
+    );
     let mut watch = OutcomeWatch::new(client, MasterUse::Exclusive);
     watch.add([(first, last)]);
     watch.subscribe().await?;

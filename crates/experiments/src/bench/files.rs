@@ -178,11 +178,11 @@ fn median_of_runs(mut run: impl FnMut() -> io::Result<f64>) -> io::Result<f64> {
         .map(median)
 }
 
-/// Writes a file of pseudo-random bytes, with `number` as the seed.
-fn write_file(path: &Path, number: u32, bytes: usize) -> io::Result<()> {
+/// Writes a file of pseudo-random bytes, with `seed` as the seed.
+fn write_file(path: &Path, seed: u32, bytes: usize) -> io::Result<()> {
     let mut contents = vec![0; bytes];
     let mut hasher = blake3::Hasher::new();
-    (hasher.update(&number.to_le_bytes()).finalize_xof()).fill(&mut contents);
+    (hasher.update(&seed.to_le_bytes()).finalize_xof()).fill(&mut contents);
     path.parent().map_or(Ok(()), fs::create_dir_all)?;
     fs::write(path, contents)
 }

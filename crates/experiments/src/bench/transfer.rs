@@ -115,18 +115,18 @@ fn measure(args: &TransferArgs) -> Result<TransferResults, CommandError> {
     let bytes = args.bytes * u64::from(args.files);
     let scratch = command_scratch(Cleanup::Remove)?;
     let base = args.dir.as_deref().unwrap_or(scratch.path());
-    let (mut contents, mut bare) = (Vec::new(), Vec::new());
-    let (mut alone, mut one_host, mut tcp) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut store_to_store, mut bare) = (Vec::new(), Vec::new());
+    let (mut without_network, mut one_host, mut tcp) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..args.rounds {
         let new_temp_dir =
             || tempfile::tempdir_in(base).map_err(|error| FileError::new(base, error));
-        contents.push(
+        store_to_store.push(
             netbench::measure_transfer(new_temp_dir()?.path(), conditions, &lengths)
                 .map_err(to_system_error)?,
         );
         bare.push(netbench::measure_quic(conditions, bytes).map_err(to_system_error)?);
         if conditions.is_none() {
-            alone.push(
+            without_network.push(
                 netbench::measure_copy(new_temp_dir()?.path(), &lengths)
                     .map_err(to_system_error)?,
             );
@@ -137,39 +137,39 @@ fn measure(args: &TransferArgs) -> Result<TransferResults, CommandError> {
             tcp.push(netbench::measure_tls(bytes).map_err(to_system_error)?);
         }
     }
-    let ratios = contents.iter().zip(&bare);
-    let ratios = ratios.map(|(contents, bare)| bare.seconds / contents.seconds);
-    let parts = bare.iter().zip(&alone).zip(&contents);
-    let of_parts = parts.map(|((bare, alone), contents)| {
-        contents.cpu_seconds / (bare.cpu_seconds + alone.cpu_seconds)
+    let ratios = store_to_store.iter().zip(&bare);
+    let ratios = ratios.map(|(store_to_store, bare)| bare.seconds / store_to_store.seconds);
+    let parts = bare.iter().zip(&without_network).zip(&store_to_store);
+    let cpu_ratios = parts.map(|((bare, without_network), store_to_store)| {
+        store_to_store.cpu_seconds / (bare.cpu_seconds + without_network.cpu_seconds)
     });
-    let of_parts: Vec<f64> = of_parts.collect();
+    let cpu_ratios: Vec<f64> = cpu_ratios.collect();
     let dropped = args
         .rate
-        .map(|_| median(contents.iter().map(|round| round.dropped).collect()));
-    let packet_bytes = contents
+        .map(|_| median(store_to_store.iter().map(|round| round.dropped).collect()));
+    let packet_bytes = store_to_store
         .iter()
         .map(|round| round.packet_bytes)
         .max()
         .unwrap_or(0);
-    let contents = speed(&contents, bytes);
+    let store_to_store = speed(&store_to_store, bytes);
     Ok(TransferResults {
         schema: "muster.bench.transfer/1",
         files: args.files,
         dropped,
         packet_bytes,
         bytes,
-        contents,
+        contents: store_to_store,
         bare: speed(&bare, bytes),
         ratio: median(ratios.collect()),
-        alone: (!alone.is_empty()).then(|| speed(&alone, bytes)),
-        of_parts: (!of_parts.is_empty()).then(|| median(of_parts)),
+        alone: (!without_network.is_empty()).then(|| speed(&without_network, bytes)),
+        of_parts: (!cpu_ratios.is_empty()).then(|| median(cpu_ratios)),
         one_host: (!one_host.is_empty()).then(|| speed(&one_host, bytes)),
         tcp_tls: (!tcp.is_empty()).then(|| speed(&tcp, bytes)),
         // 1 Mbit/s is 125 000 bytes per second.
         of_rate: args
             .rate
-            .map(|mbit| contents.bytes_per_s / (mbit as f64 * 125_000.0)),
+            .map(|mbit| store_to_store.bytes_per_s / (mbit as f64 * 125_000.0)),
     })
 }
 

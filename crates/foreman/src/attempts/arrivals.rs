@@ -27,7 +27,7 @@ pub(crate) struct SiteArrivals {
     /// if its result has since been cancelled or reported again.
     complete: Vec<AttemptId>,
     /// Delays complete results while there is other work, so that they are spooled together.
-    linger: Linger,
+    batch_delay: Linger,
     pub fetches: ResultFetches<AttemptId>,
 }
 
@@ -112,14 +112,14 @@ impl SiteArrivals {
         // With `leased` tasks running, a result arrives about every `run_time / leased`.
         let is_delay_useful = counts.ready > 0 && counts.leased.saturating_mul(delay) > run_time;
         let min_delay = Span(if is_delay_useful { delay } else { 0 });
-        self.linger
+        self.batch_delay
             .is_over_after(now, self.complete.len(), min_delay)
             || self.complete.len() >= SPOOL_BATCH
     }
 
     /// Resets the batching delay.
     pub fn end_delay(&mut self) {
-        self.linger.end();
+        self.batch_delay.end();
     }
 
     /// Returns up to `count` attempts for [`SiteArrivals::remove_complete`], oldest first.
@@ -147,27 +147,27 @@ impl SiteArrivals {
     /// unpin them, so that the cache can evict them. A file that several results share is listed
     /// once for each result.
     pub fn defer(&mut self) -> Vec<Digest> {
-        let mut dropped = Vec::new();
+        let mut to_unpin = Vec::new();
         for attempt in self.fetches.defer() {
             if let Some(result) = self.results.get_mut(&attempt) {
                 let files = result.ran.files().map(|file| file.digest);
                 // Mark every file as missing again. `insert` is true for the files that had
                 // arrived.
-                dropped.extend(files.filter(|digest| result.missing.insert(*digest)));
+                to_unpin.extend(files.filter(|digest| result.missing.insert(*digest)));
             }
         }
-        dropped
+        to_unpin
     }
 
     /// Restarts the deferred downloads that may now resume. Skips disconnected children, because
     /// they report their results again after reconnecting.
-    pub fn resume(&mut self, is_linked: impl Fn(LinkId) -> bool, out: &mut Vec<Effect>) {
+    pub fn resume(&mut self, is_connected: impl Fn(LinkId) -> bool, out: &mut Vec<Effect>) {
         while let resumed @ [_, ..] = &self.fetches.take_resumed()[..] {
             for attempt in resumed {
                 if let Some(result) = self
                     .results
                     .get(attempt)
-                    .filter(|result| is_linked(result.link))
+                    .filter(|result| is_connected(result.link))
                 {
                     for file in result.ran.files() {
                         self.fetches.start(
@@ -223,7 +223,7 @@ impl SiteArrivals {
 
     /// Returns when the batching delay ends.
     pub fn deadline(&self) -> Option<Deadline> {
-        self.linger.deadline()
+        self.batch_delay.deadline()
     }
 
     /// Records that `child` no longer holds the task, unless the result of another attempt at the

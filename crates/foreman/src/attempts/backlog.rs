@@ -20,14 +20,14 @@ use crate::links::parent_links::ParentLinks;
 /// The last backlog report sent to each parent, and the time of the next report.
 #[derive(Debug, Default)]
 pub(crate) struct BacklogReports {
-    sent: BTreeMap<(MasterId, LinkId), Backlog>,
-    due: Option<Time>,
+    last_sent: BTreeMap<(MasterId, LinkId), Backlog>,
+    next_report_at: Option<Time>,
 }
 
 impl BacklogReports {
     /// Returns the time of the next report.
     pub fn deadline(&self) -> Option<Deadline> {
-        self.due.map(|at| Deadline {
+        self.next_report_at.map(|at| Deadline {
             at,
             why: "the backlog may have changed",
         })
@@ -42,10 +42,10 @@ impl BacklogReports {
         parents: &ParentLinks,
         out: &mut Vec<Effect>,
     ) {
-        if self.due.take_if(|due| *due <= now).is_some() {
+        if self.next_report_at.take_if(|due| *due <= now).is_some() {
             self.report(leases, parents, out);
-        } else if self.due.is_none() && self.may_have_changed(leases, parents) {
-            self.due = Some(now + REPORT_DELAY);
+        } else if self.next_report_at.is_none() && self.may_have_changed(leases, parents) {
+            self.next_report_at = Some(now + REPORT_DELAY);
         }
     }
 
@@ -56,11 +56,11 @@ impl BacklogReports {
     /// It must be sent even though it equals the previous report.
     pub fn note_assignment(&mut self, master: MasterId, link: LinkId) {
         if self
-            .sent
+            .last_sent
             .get(&(master, link))
             .is_some_and(|sent| sent.free_cores > 0)
         {
-            self.sent.remove(&(master, link));
+            self.last_sent.remove(&(master, link));
         }
     }
 
@@ -70,7 +70,7 @@ impl BacklogReports {
             || leases.sched.may_have_unstarted()
             || leases.sched.may_have_free_cores()
             || leases.admission.first().is_some()
-            || !(parents.routes()).all(|route| self.sent.get(&route).is_some_and(is_empty))
+            || !(parents.routes()).all(|route| self.last_sent.get(&route).is_some_and(is_empty))
     }
 
     fn report(&mut self, leases: &mut SiteLeases, parents: &ParentLinks, out: &mut Vec<Effect>) {
@@ -89,7 +89,7 @@ impl BacklogReports {
         for key in parked_tasks(leases) {
             waiting.entry(key.master).or_default().push(key);
         }
-        let mut previous_reports = std::mem::take(&mut self.sent);
+        let mut previous_reports = std::mem::take(&mut self.last_sent);
         for (master, link) in parents.routes() {
             let keys = waiting.remove(&master).unwrap_or_default();
             let templates = leases
@@ -111,7 +111,7 @@ impl BacklogReports {
             if previous_reports.remove(&(master, link)).as_ref() != Some(&frame) {
                 out.push(send_now(link, frame.clone()));
             }
-            self.sent.insert((master, link), frame);
+            self.last_sent.insert((master, link), frame);
         }
     }
 }

@@ -51,7 +51,7 @@ pub(crate) struct SiteLeases {
     /// The scheduler's class of each template that a lease has used.
     pub(super) classes: BTreeMap<(MasterId, TemplateId), ClassId>,
     /// For each task that did not fit on a child's disk, a lower bound on the bytes that it needs.
-    pub too_large: BTreeMap<TaskKey, u64>,
+    pub min_disk_bytes: BTreeMap<TaskKey, u64>,
     pub counts: AttemptCounts,
     /// Lost or interrupted attempts that the master may not know about. Their ends were reported,
     /// but a link can be dead for several seconds before the foreman notices.
@@ -61,9 +61,9 @@ pub(crate) struct SiteLeases {
     pub may_have_stranded: bool,
     /// Whether to look for leases of a project that its owner has since replaced with a new project
     /// of the same name.
-    pub may_have_recreated_project: bool,
+    pub may_have_replaced_project: bool,
     /// Whether work is left over, so that the foreman needs another tick immediately.
-    pub needs_turn: bool,
+    pub needs_tick: bool,
 }
 
 /// The leases by task. A hash map is used for speed, because each task causes several scattered
@@ -259,14 +259,14 @@ impl SiteLeases {
             sched: Scheduler::new(seed).with_partial_queue(),
             arrivals: SiteArrivals::default(),
             classes: BTreeMap::new(),
-            too_large: BTreeMap::new(),
+            min_disk_bytes: BTreeMap::new(),
             counts: AttemptCounts::default(),
             unconfirmed_ends: Vec::new(),
             may_have_stranded: false,
             // Check once at startup, because children may still be running attempts of a project
             // that has been replaced.
-            may_have_recreated_project: true,
-            needs_turn: false,
+            may_have_replaced_project: true,
+            needs_tick: false,
         }
     }
 
@@ -280,7 +280,7 @@ impl SiteLeases {
         if !lease.pins_inputs {
             // The inputs were unpinned because the disk was full, so the lease must wait for disk
             // space again.
-            self.needs_turn = true;
+            self.needs_tick = true;
             return self.park(cache, key);
         }
         let is_scarce = task.is_scarce;
@@ -431,7 +431,7 @@ impl SiteLeases {
         // Keep the lease in `by_task` for now, because the next two calls look it up.
         self.end_speculative_run(links, key);
         self.unpin_inputs(cache, key);
-        if self.too_large.remove(&key).is_some() {
+        if self.min_disk_bytes.remove(&key).is_some() {
             self.sched.forget_too_large(key);
         }
         let lease = self.by_task.remove(&key)?;
@@ -513,7 +513,7 @@ impl SiteLeases {
 
     /// Ends the speculative run of a task, if there is one.
     pub fn end_speculative_run(&mut self, links: &mut SiteLinks, key: TaskKey) {
-        if let Some(child) = self.sched.end_speculative_run(key) {
+        if let Some(child) = self.sched.end_speculative_copy(key) {
             self.cancel_at(links, child, key);
         }
     }
@@ -565,7 +565,7 @@ impl SiteLeases {
                 "{attempt} is arriving or spooled, not both"
             );
         }
-        for (master, peer) in &spool.masters {
+        for (master, peer) in &spool.parent_by_master {
             let link = parents.link_of(peer);
             assert_eq!(
                 parents.link_to(*master),

@@ -50,7 +50,7 @@ impl Successors {
     }
 
     /// Returns whether any task waits for `key`.
-    pub fn is_awaited(&self, key: TaskKey) -> bool {
+    pub fn has_successors(&self, key: TaskKey) -> bool {
         !self.waiting.is_empty() && self.successors_of(key).next().is_some()
     }
 
@@ -60,7 +60,7 @@ impl Successors {
     }
 
     /// Removes and returns the successors that have used the result of a task.
-    pub fn take_consumers(&mut self, key: TaskKey) -> Vec<AttemptId> {
+    pub fn take_successors(&mut self, key: TaskKey) -> Vec<AttemptId> {
         self.successors_by_result.remove(&key).unwrap_or_default()
     }
 
@@ -180,7 +180,7 @@ pub(crate) fn pass_result_to_successors(
     out: &mut Vec<Effect>,
 ) {
     let predecessor = result.attempt.key;
-    if result.ran.result.is_ok() && leases.successors.is_awaited(predecessor) {
+    if result.ran.result.is_ok() && leases.successors.has_successors(predecessor) {
         for key in Vec::from_iter(leases.successors.successors_of(predecessor)) {
             apply_predecessor_result(now, leases, cache, links, key, result, out);
         }
@@ -194,7 +194,7 @@ fn apply_predecessor_result(
     leases: &mut SiteLeases,
     cache: &mut Cache,
     links: &mut SiteLinks,
-    key: TaskKey,
+    successor: TaskKey,
     result: PredecessorResult<'_>,
     out: &mut Vec<Effect>,
 ) {
@@ -203,7 +203,7 @@ fn apply_predecessor_result(
         ran: run_result,
         source,
     } = result;
-    let Some(lease) = leases.by_task.get_mut(&key) else {
+    let Some(lease) = leases.by_task.get_mut(&successor) else {
         return;
     };
     let (attempt_no, holder) = (lease.attempt_no, lease.holder());
@@ -215,10 +215,10 @@ fn apply_predecessor_result(
     // use results from its own site.
     let new_inputs = made_inputs(task, predecessor.key.task, run_result);
     let Some(new_inputs) = new_inputs.filter(|_| holder.is_none() || holder == source) else {
-        return leases.end_as_lost(cache, links, key, Loss::Returned);
+        return leases.end_as_lost(cache, links, successor, Loss::Returned);
     };
     let child_with_outputs = source.filter(|_| !new_inputs.is_empty());
-    cache.release_inputs(key, &task.template, &task.body);
+    cache.release_inputs(successor, &task.template, &task.body);
     let predecessor_task = predecessor.key.task;
     task.body
         .dependencies
@@ -231,27 +231,30 @@ fn apply_predecessor_result(
     leases
         .successors
         .waiting
-        .remove(&(predecessor.key, key.task));
-    let consumers = leases
+        .remove(&(predecessor.key, successor.task));
+    let successors_entry = leases
         .successors
         .successors_by_result
         .entry(predecessor.key);
-    consumers.or_default().push(AttemptId { key, attempt_no });
+    successors_entry.or_default().push(AttemptId {
+        key: successor,
+        attempt_no,
+    });
     leases.successors.has_used_result = true;
     // The lease was forwarded, so the child foreman starts the task. Only track it here.
     if let Some(child) = holder {
-        let link = links.parents.link_to(key.master);
-        cache.request_inputs(key, &task.template, &task.body, link, out);
+        let link = links.parents.link_to(successor.master);
+        cache.request_inputs(successor, &task.template, &task.body, link, out);
         if task.body.dependencies.is_empty() {
-            start_forwarded(now, leases, &mut links.children, key, child);
+            start_forwarded(now, leases, &mut links.children, successor, child);
         }
         return;
     }
     // Prefer the child that ran the predecessor, because it already has the new inputs.
     if let Some(child) = child_with_outputs {
-        leases.sched.prefer(key, child);
+        leases.sched.prefer(successor, child);
     }
-    staging::stage(leases, cache, &links.parents, key, out);
+    staging::stage(leases, cache, &links.parents, successor, out);
 }
 
 /// Gives back the leases whose predecessors are gone, along with their own successors.
@@ -383,7 +386,7 @@ fn made_inputs(
             MadeInput::from_outputs(predecessor_task, &run_result.outputs, dependency).ok()?,
         );
     }
-    let weight: usize = new_inputs.iter().map(MadeInput::weight).sum();
-    (task.template.weight() + task.body.weight() + weight < BODY_BYTES_MAX / 2)
+    let encoded_bytes: usize = new_inputs.iter().map(MadeInput::weight).sum();
+    (task.template.weight() + task.body.weight() + encoded_bytes < BODY_BYTES_MAX / 2)
         .then_some(new_inputs)
 }

@@ -97,7 +97,7 @@ pub(crate) fn is_worth_adopting(
     } = *held;
     // Whether the current lease is for another attempt that has made less progress and may be
     // replaced.
-    let is_behind = |lease: &Lease| {
+    let is_replaceable = |lease: &Lease| {
         lease.attempt_no != attempt.attempt_no
             && lease.stage != LeaseStage::Arriving
             && lease.run_time(now) < run_time
@@ -105,8 +105,8 @@ pub(crate) fn is_worth_adopting(
     };
     run_time >= ADOPTION_RUN_TIME_MIN
         && policy.rules.state != SiteState::Stopped
-        && spool.masters.contains_key(&attempt.key.master)
-        && leases.by_task.get(&attempt.key).is_none_or(is_behind)
+        && spool.parent_by_master.contains_key(&attempt.key.master)
+        && leases.by_task.get(&attempt.key).is_none_or(is_replaceable)
         && !leases.arrivals.contains(attempt)
         && !spool.results.contains_key(&attempt)
 }

@@ -29,7 +29,7 @@ pub(crate) fn place_tasks(
         .sched
         .place(PLACEMENTS_PER_CALL_MAX, &inputs, &mut placements);
     if progress == PlacementProgress::BudgetSpent {
-        leases.needs_turn = true;
+        leases.needs_tick = true;
     }
     let mut batches: BTreeMap<(ChildId, MasterId), Vec<TaskKey>> = BTreeMap::new();
     for placement in placements {
@@ -75,7 +75,7 @@ pub(crate) fn assign(
         let mut body = task.body.clone();
         // Tell the child whether other tasks wait for this one, how often it has moved between
         // hosts, and whether to report its start.
-        if leases.successors.is_awaited(*key) {
+        if leases.successors.has_successors(*key) {
             body.progress.get_or_insert_default().is_awaited = true;
         }
         if let moves @ 1.. = leases.sched.moves_of(*key) {

@@ -26,7 +26,7 @@ type Recalls = BTreeMap<(ChildId, MasterId), Vec<(TaskId, AttemptNo)>>;
 pub(crate) struct PendingRecalls {
     timer: RecallTimer,
     /// The attempts that parents have recalled since the last call to `return_recalled`.
-    recalled: Vec<AttemptId>,
+    recalled_by_parents: Vec<AttemptId>,
 }
 
 impl PendingRecalls {
@@ -39,10 +39,10 @@ impl PendingRecalls {
         journal: &SpoolJournal,
         out: &mut Vec<Effect>,
     ) {
-        let mut frames = Recalls::new();
+        let mut recalls = Recalls::new();
         let due = self.timer.take_due(now, &mut leases.sched);
-        add_recalls(leases, due, &mut frames);
-        send_recalls(children, journal, frames, out);
+        add_recalls(leases, due, &mut recalls);
+        send_recalls(children, journal, recalls, out);
     }
 
     /// Queues the attempts that a parent recalls, for `return_recalled` to process.
@@ -52,7 +52,7 @@ impl PendingRecalls {
                 .attempts
                 .iter()
                 .map(|(task, attempt_no)| AttemptId::new(recall.master, *task, *attempt_no));
-            self.recalled.extend(attempts);
+            self.recalled_by_parents.extend(attempts);
         }
     }
 
@@ -77,7 +77,7 @@ impl PendingRecalls {
     ) {
         let mut forwarded: BTreeMap<_, Vec<_>> = BTreeMap::new();
         let mut worker_placements: BTreeSet<Placement> = BTreeSet::new();
-        let mut recalled = VecDeque::from(std::mem::take(&mut self.recalled));
+        let mut recalled = VecDeque::from(std::mem::take(&mut self.recalled_by_parents));
         while let Some(attempt) = recalled.pop_front() {
             let AttemptId { key, attempt_no } = attempt;
             let Some(lease) = leases
@@ -85,7 +85,7 @@ impl PendingRecalls {
                 .get(&key)
                 .filter(|_| leases.has_lease(attempt))
             else {
-                recalled.extend(leases.successors.take_consumers(key));
+                recalled.extend(leases.successors.take_successors(key));
                 continue;
             };
             let awaits_predecessors = !lease.dependencies().is_empty();

@@ -200,7 +200,7 @@ fn release_results(
     attempts.sort_unstable();
     attempts.dedup();
     for attempt in &attempts {
-        leases.successors.take_consumers(attempt.key);
+        leases.successors.take_successors(attempt.key);
         if let Some(run_result) = journal.spool().results.get(attempt) {
             run_result.files().for_each(|file| cache.unpin(file.digest));
         }

@@ -45,12 +45,13 @@ impl Foreman {
         let Some(child) = self.links.children.child_at(link) else {
             return;
         };
-        if !self.journal.spool().masters.contains_key(&frame.master) {
+        let parents = &self.journal.spool().parent_by_master;
+        if !parents.contains_key(&frame.master) {
             self.end_unknown_leases(child, &frame);
             return refuse_reports(&mut self.links.outbox, link, &frame);
         }
         // If the frame fills a batch by itself, its results are spooled without the batching delay.
-        let is_batch = frame.reports.len() >= SPOOL_BATCH;
+        let is_full_batch = frame.reports.len() >= SPOOL_BATCH;
         let mut results = Vec::new();
         let child_site = self.links.site_below(child);
         for mut report in frame.reports {
@@ -83,19 +84,12 @@ impl Foreman {
             }
             match report.end {
                 AttemptEnd::TooLarge(bytes) if self.leases.is_leased(attempt, child) => {
-                    full_disk::try_larger_disk(
-                        &mut self.leases,
-                        &mut self.cache,
-                        &mut self.links,
-                        &self.policy,
-                        attempt.key,
-                        bytes,
-                    )
+                    self.try_larger_disk(attempt.key, bytes)
                 }
                 AttemptEnd::TooLarge(_) => self.accept_loss(now, child, attempt, Loss::DiskFull),
                 AttemptEnd::Lost(loss) => self.accept_loss(now, child, attempt, loss),
                 AttemptEnd::Ran(run_result)
-                    if is_batch
+                    if is_full_batch
                         && can_spool_now(
                             &self.leases,
                             self.journal.spool(),
@@ -207,6 +201,17 @@ impl Foreman {
         leases_ahead::pass_result_to_successors(now, leases, cache, links, predecessor, out);
     }
 
+    fn try_larger_disk(&mut self, key: TaskKey, needed_bytes: u64) {
+        full_disk::try_larger_disk(
+            &mut self.leases,
+            &mut self.cache,
+            &mut self.links,
+            &self.policy,
+            key,
+            needed_bytes,
+        );
+    }
+
     /// Handles a loss that a child reports.
     fn accept_loss(&mut self, now: Time, child: ChildId, attempt: AttemptId, loss: Loss) {
         let Self {
@@ -315,10 +320,10 @@ impl Foreman {
         }
         let counts = leases.sched.counts();
         let is_busy = counts.leased + counts.ready > 0 && !self.policy.is_draining;
-        let is_awaited =
-            { leases.arrivals.complete() }.any(|attempt| leases.successors.is_awaited(attempt.key));
+        let has_dependents = { leases.arrivals.complete() }
+            .any(|attempt| leases.successors.has_successors(attempt.key));
         // Wait for a larger batch only if more results are coming and no task depends on these.
-        if !leases.arrivals.is_batch_due(now, counts) && is_busy && !is_awaited {
+        if !leases.arrivals.is_batch_due(now, counts) && is_busy && !has_dependents {
             return;
         }
         leases.arrivals.end_delay();
@@ -377,7 +382,7 @@ impl Foreman {
             // A task that depends on one of these results may start only when the result is
             // durable. So send no assignments until the journal has synced.
             self.journal.hold_assignments();
-            self.leases.needs_turn = true;
+            self.leases.needs_tick = true;
         }
         if has_resumed_any {
             // The worker must get the acknowledgement before it gets the same attempt again.
@@ -458,7 +463,7 @@ fn note_run(
 fn free_slot(leases: &mut SiteLeases, cache: &mut Cache, key: TaskKey, run_result: &RunResult) {
     let task = leases.by_task.get(&key).and_then(Lease::assigned);
     if let Some(task) = task {
-        cache.drop_superseded(&task.body, run_result);
+        cache.mark_old_checkpoint_obsolete(&task.body, run_result);
     }
     if run_result.interruption.is_some() {
         leases.sched.interrupt(key, run_result.measured.wall);

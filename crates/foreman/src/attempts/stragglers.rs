@@ -24,19 +24,19 @@ pub(crate) fn handle_stragglers(
     out: &mut Vec<Effect>,
 ) {
     let stragglers = leases.sched.take_stragglers(now);
-    leases.needs_turn |= !stragglers.aborted.is_empty();
+    leases.needs_tick |= !stragglers.aborted.is_empty();
     for straggler in stragglers.aborted {
         long_runs::vacate(leases, cache, links, straggler.key, Loss::FastAbort);
     }
-    for speculative_run in stragglers.speculative_runs {
+    for speculative_run in stragglers.speculative_copies {
         if leases.may_place_again(policy, speculative_run.key) {
             assign_speculative_run(leases, links, journal, speculative_run, out);
         } else {
-            leases.sched.end_speculative_run(speculative_run.key);
+            leases.sched.end_speculative_copy(speculative_run.key);
         }
     }
     // These stragglers need the master's permission for a speculative run, so ask for it.
-    for key in stragglers.requests {
+    for key in stragglers.permit_requests {
         if let Some((lease, link)) = leases
             .by_task
             .get(&key)

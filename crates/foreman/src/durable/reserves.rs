@@ -65,7 +65,7 @@ pub(crate) struct StoredReserves {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct StoredReserve {
     /// When the master was last connected, in Unix milliseconds.
-    pub contact_ms: u64,
+    pub last_contact_ms: u64,
     pub drains: Vec<DrainWindow>,
     /// How many tasks have failed, for each command that was submitted with `--max-fails`. A
     /// `FailureLimit` contains the command's ID as well as its limit.
@@ -114,7 +114,7 @@ impl StoredReserves {
     pub fn apply(&mut self, master: MasterId, event: &ReserveEvent) {
         match (event, self.by_master.get_mut(&master)) {
             (ReserveEvent::Contact(ms), _) => {
-                self.by_master.entry(master).or_default().contact_ms = *ms
+                self.by_master.entry(master).or_default().last_contact_ms = *ms
             }
             (ReserveEvent::Dropped, _) => drop(self.by_master.remove(&master)),
             (ReserveEvent::Added(batch), Some(reserve)) => {
@@ -166,7 +166,7 @@ impl StoredReserves {
         let mut records = Vec::new();
         let mut add = |master, event| records.push(SpoolEvent::Reserve(master, event));
         for (master, reserve) in &self.by_master {
-            add(*master, ReserveEvent::Contact(reserve.contact_ms));
+            add(*master, ReserveEvent::Contact(reserve.last_contact_ms));
             add(*master, ReserveEvent::Drained(reserve.drains.clone()));
             add(
                 *master,

@@ -23,7 +23,7 @@ pub struct Spool {
     /// Results that no parent has acknowledged.
     pub results: BTreeMap<AttemptId, Arc<RunResult>>,
     /// The parent through which each master's tasks arrive.
-    pub masters: BTreeMap<MasterId, Peer>,
+    pub parent_by_master: BTreeMap<MasterId, Peer>,
     /// Identifies each master's latest process as `(epoch, process number)`. The epoch increases at
     /// each restart, and the process number is random.
     pub processes: BTreeMap<MasterId, (Epoch, u64)>,
@@ -85,7 +85,7 @@ impl Spool {
     pub fn apply(&mut self, event: &SpoolEvent) {
         match event {
             SpoolEvent::Met(master, parent) => {
-                self.masters.insert(*master, parent.clone());
+                self.parent_by_master.insert(*master, parent.clone());
             }
             SpoolEvent::Process(master, epoch, process) => {
                 self.processes.insert(*master, (*epoch, *process));
@@ -132,7 +132,7 @@ impl RecordedState for Spool {
     type Record = SpoolEvent;
 
     fn to_records(&self) -> Vec<SpoolEvent> {
-        let masters = self.masters.iter();
+        let masters = self.parent_by_master.iter();
         let master_records =
             masters.map(|(master, parent)| SpoolEvent::Met(*master, parent.clone()));
         let results = self

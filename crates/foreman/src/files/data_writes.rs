@@ -76,7 +76,7 @@ impl SiteWrites {
         let is_local = links
             .site
             .as_ref()
-            .is_none_or(|local| *local == frame.place.site);
+            .is_none_or(|local_number| *local_number == frame.place.site);
         let child = links
             .children
             .link_to_site(&frame.place.site)
@@ -92,16 +92,16 @@ impl SiteWrites {
             WriteFailure::NoSite
         } else {
             self.accepted_count += 1;
-            let local = FIRST_REQUEST + self.accepted_count;
+            let local_number = FIRST_REQUEST + self.accepted_count;
             let request = WriteRequest {
                 project: project.to_owned(),
                 frame: WriteData {
-                    ask: local,
+                    ask: local_number,
                     ..frame
                 },
             };
             self.pending.insert(
-                local,
+                local_number,
                 PendingWrite {
                     parent,
                     parent_number,
@@ -110,7 +110,7 @@ impl SiteWrites {
                     pinned: None,
                 },
             );
-            return Some(local);
+            return Some(local_number);
         };
         out.push(send_now(
             parent,
@@ -161,7 +161,7 @@ impl SiteWrites {
     }
 
     /// Fails all requests that are still fetching their files. Called when the disk stays full.
-    pub fn refuse_fetching(&mut self, cache: &mut Cache, out: &mut Vec<Effect>) {
+    pub fn fail_fetching(&mut self, cache: &mut Cache, out: &mut Vec<Effect>) {
         for number in std::mem::take(&mut self.fetching).into_keys() {
             self.fail(cache, number, WriteFailure::CacheFull, out);
         }
@@ -169,7 +169,7 @@ impl SiteWrites {
 
     /// Returns the request's file if the cache lists it but `answer` says that it is missing from
     /// the store. The cache entry is then stale.
-    pub fn missed_file(&self, answer: &DataWritten) -> Option<Digest> {
+    pub fn missing_file(&self, answer: &DataWritten) -> Option<Digest> {
         let pinned = self.pending.get(&answer.ask)?.pinned;
         pinned.filter(|_| answer.result == Err(WriteFailure::NoContents))
     }

@@ -35,7 +35,7 @@ impl Foreman {
             );
             // No file could be stored for a while, so use the more costly ways to free space.
             if self.disk.check_stall_timeout(now) {
-                self.writes.refuse_fetching(&mut self.cache, out);
+                self.writes.fail_fetching(&mut self.cache, out);
                 retention::free_outputs_of_absent_masters(
                     now,
                     &mut self.cache,
@@ -70,7 +70,7 @@ impl Foreman {
         } = self;
         let is_disk_full = result == FetchResult::DiskFull;
         if is_disk_full {
-            self.disk.note_refused_input(digest);
+            self.disk.note_waiting_input(digest);
             staging::park_all_but_first(leases, cache, links);
         }
         match cache.finish_fetch(link, digest, result) {
@@ -79,10 +79,10 @@ impl Foreman {
                 leases.admission.raise_limit(cache.bytes_needed(), bytes);
                 tasks
                     .into_iter()
-                    .for_each(|key| inputs::add_input(leases, cache, key));
+                    .for_each(|key| inputs::note_input_arrived(leases, cache, key));
             }
             FetchCompletion::Retry(streamed_to) => {
-                inputs::stage_again(leases, streamed_to);
+                inputs::wait_for_input_again(leases, streamed_to);
                 out.extend(cache.fetch_from(link, digest));
             }
             FetchCompletion::Failed(tasks) => {
@@ -138,8 +138,8 @@ impl Foreman {
             ..
         } = self;
         match leases.arrivals.finish_fetch(link, digest, result, out) {
-            ResultFetchEnd::Stored(file, waiting) => {
-                for attempt in waiting {
+            ResultFetchEnd::Stored(file, waiting_attempts) => {
+                for attempt in waiting_attempts {
                     if leases.arrivals.add_file(link, attempt, digest) {
                         cache.insert_pinned(file);
                     }
@@ -153,7 +153,7 @@ impl Foreman {
                 cache.unpin(digest);
             }
 
-            ResultFetchEnd::Failed(waiting) => {
+            ResultFetchEnd::Failed(waiting_attempts) => {
                 // Tell a parent that asked for the file that the site is unreachable (`NoSite`)
                 // instead of "not found", because the child site does have the file and a retry may
                 // succeed.
@@ -165,7 +165,7 @@ impl Foreman {
                     Err(DataUnavailable::NoSite),
                     out,
                 );
-                for attempt in waiting {
+                for attempt in waiting_attempts {
                     losses::give_up_result(leases, cache, &mut self.links, link, attempt);
                 }
             }

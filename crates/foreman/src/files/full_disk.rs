@@ -33,9 +33,9 @@ use crate::{Effect, Spool};
 #[derive(Debug, Default)]
 pub(crate) struct DiskPressure {
     /// Needed inputs whose last fetch has found the disk full.
-    refused_inputs: BTreeSet<Digest>,
+    waiting_inputs: BTreeSet<Digest>,
     /// Whether results wait for space.
-    has_refused_results: bool,
+    has_waiting_results: bool,
     /// When a fetch first found the disk full. Reset whenever a file is stored.
     stalled_since: Option<Time>,
 
@@ -47,17 +47,17 @@ pub(crate) struct DiskPressure {
 impl DiskPressure {
     /// Returns whether any input or result is waiting for disk space.
     pub fn is_full(&self) -> bool {
-        self.has_refused_results || !self.refused_inputs.is_empty()
+        self.has_waiting_results || !self.waiting_inputs.is_empty()
     }
 
     /// Returns whether any result is waiting for disk space.
     pub fn has_refused_results(&self) -> bool {
-        self.has_refused_results
+        self.has_waiting_results
     }
 
     /// Notes that the fetch of an input has found the disk full.
-    pub fn note_refused_input(&mut self, digest: Digest) {
-        self.refused_inputs.insert(digest);
+    pub fn note_waiting_input(&mut self, digest: Digest) {
+        self.waiting_inputs.insert(digest);
     }
 
     /// Resets the stall timer, because a file was stored.
@@ -83,7 +83,7 @@ impl DiskPressure {
         links: &mut SiteLinks,
         spool: &Spool,
     ) {
-        self.has_refused_results = leases.arrivals.fetches.lacks_space();
+        self.has_waiting_results = leases.arrivals.fetches.lacks_space();
         if !leases.admission.is_limited() {
             staging::park_all_but_first(leases, cache, links);
         }
@@ -114,8 +114,8 @@ impl DiskPressure {
             leases
                 .arrivals
                 .resume(|link| children.child_at(link).is_some(), out);
-            self.has_refused_results = leases.arrivals.fetches.lacks_space();
-            self.refused_inputs
+            self.has_waiting_results = leases.arrivals.fetches.lacks_space();
+            self.waiting_inputs
                 .retain(|digest| cache.is_pinned(*digest) && !cache.is_stored(*digest));
         }
         if !self.is_full() {
@@ -165,7 +165,7 @@ pub(crate) fn try_larger_disk(
         return;
     }
     leases.sched.note_too_large(key);
-    let needed = leases.too_large.entry(key).or_default();
+    let needed = leases.min_disk_bytes.entry(key).or_default();
     *needed = bytes.max(*needed);
     // A paced task (`--delay`) is not requeued, because only the master may schedule its starts.
     let (needed, is_paced) = (*needed, leases.by_task[&key].is_paced());
@@ -179,7 +179,7 @@ pub(crate) fn try_larger_disk(
 
 /// Gives back the queued leases that have proved too large for every remaining child.
 pub(crate) fn return_too_large(leases: &mut SiteLeases, cache: &mut Cache, links: &mut SiteLinks) {
-    for (key, bytes) in leases.too_large.clone() {
+    for (key, bytes) in leases.min_disk_bytes.clone() {
         if leases.by_task[&key].stage == LeaseStage::Ready
             && !leases.sched.may_fit_another_disk(key)
         {
@@ -255,10 +255,10 @@ pub(crate) fn end_stall(
     };
     // Unpin the inputs that workers have already downloaded. Workers do not report this, so
     // estimate it from the elapsed time. If the estimate is wrong, the worker gives the lease back.
-    let has_staged = |lease: &Lease| {
+    let worker_has_inputs = |lease: &Lease| {
         lease.unsaved_time(now) > STAGING_TIME + Span::secs(bytes_of(lease) / STAGING_BYTES_PER_S)
     };
-    for key in leases_with_parent(&leases.by_task, &links.parents, has_staged) {
+    for key in leases_with_parent(&leases.by_task, &links.parents, worker_has_inputs) {
         leases.unpin_inputs(cache, key);
     }
     let is_waiting =

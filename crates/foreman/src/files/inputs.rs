@@ -24,13 +24,13 @@ pub(crate) fn start_streaming(leases: &mut SiteLeases, cache: &mut Cache, digest
         return;
     }
     for key in cache.start_streaming(digest) {
-        add_input(leases, cache, key);
+        note_input_arrived(leases, cache, key);
     }
 }
 
 /// Handles an interrupted download. The tasks in `streamed_to` were unblocked when the file began
 /// to arrive. They now wait for it again, unless they are already assigned to a child.
-pub(crate) fn stage_again(leases: &mut SiteLeases, streamed_to: Vec<TaskKey>) {
+pub(crate) fn wait_for_input_again(leases: &mut SiteLeases, streamed_to: Vec<TaskKey>) {
     for key in streamed_to {
         match leases.by_task.get_mut(&key).map(|lease| &mut lease.stage) {
             Some(LeaseStage::Staging { missing }) => *missing += 1,
@@ -81,7 +81,7 @@ pub(crate) fn is_authoritative(parents: &ParentLinks, link: LinkId, key: TaskKey
 }
 
 /// Records that one of a lease's inputs has arrived, and queues the lease if it was the last.
-pub(crate) fn add_input(leases: &mut SiteLeases, cache: &mut Cache, key: TaskKey) {
+pub(crate) fn note_input_arrived(leases: &mut SiteLeases, cache: &mut Cache, key: TaskKey) {
     let lease = leases.by_task.get_mut(&key);
     if let Some(LeaseStage::Staging { missing }) = lease.map(|lease| &mut lease.stage) {
         *missing -= 1;

@@ -27,7 +27,8 @@ pub(crate) fn set_retention(
     let master = retain.master;
     // Also accept a master that is not known yet, because it may look up a file in the site's
     // storage and free it before sending its first task.
-    let is_new_master = parents.contains(link) && !journal.spool().masters.contains_key(&master);
+    let is_new_master =
+        parents.contains(link) && !journal.spool().parent_by_master.contains_key(&master);
     if !is_new_master && !parents.is_route_to(link, master) {
         return;
     }
@@ -95,7 +96,7 @@ pub(crate) fn free_outputs_of_absent_masters(
     started: Time,
     out: &mut Vec<Effect>,
 ) {
-    for master in Vec::from_iter(journal.spool().masters.keys().copied()) {
+    for master in Vec::from_iter(journal.spool().parent_by_master.keys().copied()) {
         let since = links
             .masters
             .get(&master)

@@ -55,7 +55,7 @@ pub struct DataRequest {
 /// Requests that were forwarded to a child foreman. This foreman fetches the file that the child
 /// finds, and then answers as it would for a local file.
 #[derive(Debug, Default)]
-pub(crate) struct ForwardedData {
+pub(crate) struct ForwardedRequests {
     forwarded_count: u64,
     /// The unanswered requests, by the number under which they were forwarded.
     pending: BTreeMap<u64, ForwardedRequest>,
@@ -111,7 +111,7 @@ fn send_found(
     ));
 }
 
-impl ForwardedData {
+impl ForwardedRequests {
     fn remove_matching(
         &mut self,
         predicate: impl Fn(&ForwardedRequest) -> bool,
@@ -193,8 +193,8 @@ impl ForwardedData {
         reply: FoundData,
         out: &mut Vec<Effect>,
     ) {
-        let open = self.pending.get_mut(&reply.ask);
-        let Some(forwarded) = open.filter(|forwarded| forwarded.child == link) else {
+        let pending = self.pending.get_mut(&reply.ask);
+        let Some(forwarded) = pending.filter(|forwarded| forwarded.child == link) else {
             return;
         };
         if let Ok(file) = reply.found {

@@ -64,7 +64,7 @@ impl Foreman {
         self.links
             .children
             .set_time_left(now, link, time_left, &mut self.leases.sched);
-        self.note_activity(|table| table.set_end(link, now + time_left));
+        self.note_activity(|table| table.set_exit_time(link, now + time_left));
     }
 
     /// Records a peer's report on its pools of batch jobs or ssh hosts.
@@ -105,7 +105,9 @@ impl Foreman {
                 }
             } else if leases.is_forwarded(attempt, child) {
                 links.children.mark_held(child, attempt.key);
-            } else if self.awaited.is_some() && is_unknown(leases, journal.spool(), attempt) {
+            } else if self.awaited_inventories.is_some()
+                && is_unknown(leases, journal.spool(), attempt)
+            {
                 // The foreman has just restarted and lost its leases. It may have assigned this
                 // attempt before the restart, so adopt it.
                 placement::adopt_run(now, leases, links, journal, child, held, out);
@@ -139,8 +141,10 @@ impl Foreman {
         // Stop waiting for this child once its inventory is `settled`, that is, final. A child
         // foreman sends an unsettled inventory while it still waits for its own children.
         if inventory.settled
-            && let (Some(awaited), Some(peer)) =
-                (self.awaited.as_mut(), links.children.peer_of(child))
+            && let (Some(awaited), Some(peer)) = (
+                self.awaited_inventories.as_mut(),
+                links.children.peer_of(child),
+            )
         {
             awaited.remove(peer);
         }
@@ -176,7 +180,7 @@ impl Foreman {
                 );
             }
             let is_awaited = self
-                .awaited
+                .awaited_inventories
                 .as_ref()
                 .is_some_and(|awaited| awaited.contains(&expired.peer));
             // Journal that the child holds no leases, so that a restarted foreman does not wait for
@@ -191,7 +195,10 @@ impl Foreman {
     /// Ends the recovery after a restart, once every child has sent its inventory or timed out.
     /// Then sends each parent the site's final inventory.
     pub(crate) fn finish_restart(&mut self, now: Time, out: &mut Vec<Effect>) {
-        let Some(awaited) = self.awaited.take_if(|awaited| awaited.is_over(now)) else {
+        let Some(awaited) = self
+            .awaited_inventories
+            .take_if(|awaited| awaited.is_over(now))
+        else {
             return;
         };
         for peer in awaited.absent(&self.links.children) {
@@ -200,7 +207,7 @@ impl Foreman {
         for link in Vec::from_iter(self.links.parents.links()) {
             self.hand_over_reserves(link, out);
         }
-        self.leases.needs_turn |= !self.journal.spool().reserves.saved.is_empty();
+        self.leases.needs_tick |= !self.journal.spool().reserves.saved.is_empty();
         for (peer, link) in self.links.parents.connected() {
             self.send_inventory(now, link, peer, out);
         }

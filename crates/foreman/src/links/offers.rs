@@ -25,7 +25,7 @@ pub(crate) struct ChildOffers {
     /// Each child's offer before the site's core limit is applied.
     untrimmed: BTreeMap<ChildId, (LinkId, Offer)>,
     /// The number of workers of each shape.
-    sum: BTreeMap<Resources, u64>,
+    workers_by_shape: BTreeMap<Resources, u64>,
     /// Whether the sum may have changed since the last offer to parents.
     has_changed: bool,
     /// Whether the last offer to parents reported a full disk.
@@ -166,7 +166,7 @@ impl ChildOffers {
     /// Returns the total offered millicores.
     pub fn cores_milli(&self) -> u64 {
         let cores_per_shape = self
-            .sum
+            .workers_by_shape
             .iter()
             .map(|(shape, count)| u64::from(shape.cores_milli).saturating_mul(*count));
         cores_per_shape.fold(0, u64::saturating_add)
@@ -209,9 +209,13 @@ impl ChildOffers {
 
     fn update_child(&mut self, child: ChildId, change: impl FnOnce(&mut ChildOffer)) {
         let offer = self.children.entry(child).or_default();
-        update_sum(&mut self.sum, offer, |sum, workers| sum - workers);
+        update_sum(&mut self.workers_by_shape, offer, |sum, workers| {
+            sum - workers
+        });
         change(offer);
-        update_sum(&mut self.sum, offer, |sum, workers| sum + workers);
+        update_sum(&mut self.workers_by_shape, offer, |sum, workers| {
+            sum + workers
+        });
         if offer.is_connected && offer.is_stalled {
             self.stalled_children.insert(child);
         } else {
@@ -221,8 +225,8 @@ impl ChildOffers {
     }
 
     /// Returns the worker count for each shape, reduced to fit an offer's size limits.
-    fn to_offer(&self) -> Vec<(Resources, u32)> {
-        let mut shapes = self.sum.clone();
+    fn offered_shapes(&self) -> Vec<(Resources, u32)> {
+        let mut shapes = self.workers_by_shape.clone();
         while shapes.len() > SHAPES_MAX {
             // Merge the smallest shape with the next larger shape. For example, 3 workers with 2
             // cores and 5 workers with 4 cores become 8 workers with 2 cores. This is safe, because
@@ -279,7 +283,7 @@ impl ChildOffers {
         let offer = Offer {
             host: foreman_name.to_owned(),
             shapes: if policy.is_open() && !self.have_all_children_stalled() {
-                self.to_offer()
+                self.offered_shapes()
             } else {
                 Vec::new()
             },

@@ -22,7 +22,7 @@ pub(crate) struct ParentLinks {
     /// The link through which each master is reached, while its parent is connected.
     link_by_master: BTreeMap<MasterId, LinkId>,
     /// Whether a parent may not have the site's current offer.
-    needs_update: bool,
+    needs_offer_update: bool,
     /// Whether a parent may not have the current state of the site's pools, the batch jobs or ssh
     /// hosts that run its workers.
     needs_pool_update: bool,
@@ -41,7 +41,7 @@ pub(crate) struct ParentLinks {
 struct Parent {
     link: LinkId,
     /// The last offer that was sent to this parent.
-    offered: Option<Offer>,
+    last_offer: Option<Offer>,
     /// The tasks that are waiting at the parent, as last reported. This site may start workers for
     /// them.
     demand: Vec<WaitingTasks>,
@@ -53,7 +53,7 @@ impl ParentLinks {
         self.peer_by_link.insert(link, peer.clone());
         let parent = Parent {
             link,
-            offered: None,
+            last_offer: None,
             demand: Vec::new(),
         };
         self.connected.insert(peer.clone(), parent);
@@ -137,17 +137,17 @@ impl ParentLinks {
 
     /// Returns whether a parent may not have the site's current offer.
     pub fn needs_update(&self) -> bool {
-        self.needs_update
+        self.needs_offer_update
     }
 
     /// Returns whether the caller must send the site's pools to the parents, and clears the flag.
-    pub fn take_needs_pools(&mut self) -> bool {
+    pub fn take_needs_pool_update(&mut self) -> bool {
         std::mem::take(&mut self.needs_pool_update)
     }
 
     /// Notes that the site's offer or its pools may have changed.
     pub fn request_update(&mut self) {
-        (self.needs_update, self.needs_pool_update) = (true, true);
+        (self.needs_offer_update, self.needs_pool_update) = (true, true);
     }
 
     /// Makes parents retry the tasks that this site has refused. Parents retry after the next
@@ -155,7 +155,7 @@ impl ParentLinks {
     pub fn withdraw_refusals(&mut self) {
         if std::mem::take(&mut self.has_refusals_to_withdraw) {
             for parent in self.connected.values_mut() {
-                parent.offered = None;
+                parent.last_offer = None;
             }
             self.request_update();
         }
@@ -171,7 +171,7 @@ impl ParentLinks {
     /// Call this after sending a batch of reports. `reports_gate` is the journal record that must
     /// be durable before they leave. If one of the reports is a refusal, later offers wait for that
     /// record too.
-    pub fn end_turn(&mut self, reports_gate: Lsn) {
+    pub fn note_reports_sent(&mut self, reports_gate: Lsn) {
         if std::mem::take(&mut self.has_unsent_refusal) {
             self.refusal_gate = reports_gate;
         }
@@ -179,10 +179,10 @@ impl ParentLinks {
 
     /// Sends the site's offer to the parents that do not have it.
     pub fn send_offer(&mut self, offer: &Offer, out: &mut Vec<Effect>) {
-        self.needs_update = false;
+        self.needs_offer_update = false;
         for parent in self.connected.values_mut() {
-            if parent.offered.as_ref() != Some(offer) {
-                parent.offered = Some(offer.clone());
+            if parent.last_offer.as_ref() != Some(offer) {
+                parent.last_offer = Some(offer.clone());
                 out.push(send_after(self.refusal_gate, parent.link, offer.clone()));
             }
         }

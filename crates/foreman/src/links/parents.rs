@@ -35,7 +35,7 @@ impl Foreman {
         let routed_masters = self
             .journal
             .spool()
-            .masters
+            .parent_by_master
             .iter()
             .filter(|(_, parent)| **parent == peer);
         self.links
@@ -68,7 +68,7 @@ impl Foreman {
     /// need the input go back to waiting.
     pub(crate) fn disconnect_parent(&mut self, link: LinkId, out: &mut Vec<Effect>) {
         let streamed_to = self.cache.disconnect(link);
-        inputs::stage_again(&mut self.leases, streamed_to);
+        inputs::wait_for_input_again(&mut self.leases, streamed_to);
         self.links.parents.disconnect(link);
         // Resume the fetches over the remaining links, because other masters' tasks may need the
         // same files.
@@ -96,7 +96,7 @@ impl Foreman {
         let mut held: Vec<HeldAttempt> = held.collect();
         held.sort_unstable_by_key(|held| held.attempt);
         // The list is not final while a restarted foreman still waits to hear from its children.
-        let settled = self.awaited.is_none();
+        let settled = self.awaited_inventories.is_none();
         muster_sched::send_inventory(link, held, settled, Gate::Durable(self.journal.last()), out);
     }
 
@@ -295,7 +295,7 @@ impl Foreman {
         for project in replaced.into_iter().chain([project]) {
             if journal.spool().projects.get(&project.master) != Some(&project) {
                 let master = project.master;
-                leases.may_have_recreated_project |= project.is_replaced;
+                leases.may_have_replaced_project |= project.is_replaced;
                 if project.is_replaced {
                     retention::free_outputs_of(&mut self.cache, journal, master, out);
                 }
@@ -317,5 +317,5 @@ fn send_results(journal: &SpoolJournal, link: LinkId, peer: &Peer, out: &mut Vec
 }
 
 fn is_routed_through(spool: &Spool, master: MasterId, peer: &Peer) -> bool {
-    spool.masters.get(&master) == Some(peer)
+    spool.parent_by_master.get(&master) == Some(peer)
 }

@@ -60,7 +60,7 @@ pub(crate) fn send_projects(spool: &Spool, link: LinkId, out: &mut Vec<Effect>) 
 pub(crate) fn project_of(spool: &Spool, master: MasterId) -> Option<&str> {
     let announced_name = spool.projects.get(&master).map(|project| &project.name);
     let parent = spool
-        .masters
+        .parent_by_master
         .get(&master)
         .filter(|peer| peer.role == Role::Master);
     announced_name
@@ -71,7 +71,10 @@ pub(crate) fn project_of(spool: &Spool, master: MasterId) -> Option<&str> {
 /// Returns the project to which a master's attempts are charged. Falls back to the parent's name if
 /// the project is unknown.
 pub(crate) fn charged_project(spool: &Spool, master: MasterId) -> &str {
-    let parent = spool.masters.get(&master).map(|peer| peer.name.as_str());
+    let parent = spool
+        .parent_by_master
+        .get(&master)
+        .map(|peer| peer.name.as_str());
     project_of(spool, master).or(parent).unwrap_or_default()
 }
 
@@ -89,7 +92,7 @@ fn project_info(spool: &Spool, master: MasterId) -> Option<ProjectInfo> {
 
 fn known_projects(spool: &Spool) -> Vec<ProjectInfo> {
     let unannounced = spool
-        .masters
+        .parent_by_master
         .keys()
         .filter(|master| !spool.projects.contains_key(master));
     let masters = spool.projects.keys().chain(unannounced);
@@ -106,10 +109,10 @@ pub(crate) fn evict_replaced_projects(
     cache: &mut Cache,
     links: &mut SiteLinks,
     journal: &mut SpoolJournal,
-    awaited: Option<&AwaitedInventories>,
+    awaited_inventories: Option<&AwaitedInventories>,
     out: &mut Vec<Effect>,
 ) {
-    if !leases.may_have_recreated_project || leases.sched.counts().ready == 0 {
+    if !leases.may_have_replaced_project || leases.sched.counts().ready == 0 {
         return;
     }
     let is_replaced = |master| {
@@ -131,7 +134,7 @@ pub(crate) fn evict_replaced_projects(
     replaced.sort_unstable();
     // Check again later if there were such leases. Also check again while a restarted foreman waits
     // for its children to list their running attempts, which may belong to replaced projects.
-    leases.may_have_recreated_project = !replaced.is_empty() || awaited.is_some();
+    leases.may_have_replaced_project = !replaced.is_empty() || awaited_inventories.is_some();
     for (is_waiting, key) in replaced.into_iter().rev() {
         // Fill the slots freed so far. Evict this running task only if tasks are still queued.
         if !is_waiting {

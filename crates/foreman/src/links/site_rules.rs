@@ -109,7 +109,7 @@ pub(crate) struct SitePolicy {
     /// Whether the foreman is shutting down.
     pub is_draining: bool,
     /// The budgets that are used up.
-    pub spent: Vec<Budget>,
+    pub spent_budgets: Vec<Budget>,
 }
 
 impl SitePolicy {
@@ -162,7 +162,7 @@ impl SitePolicy {
     }
 
     pub fn has_budget(&self, spool: &Spool, master: MasterId, person: Option<&str>) -> bool {
-        !self.spent.iter().any(|budget| {
+        !self.spent_budgets.iter().any(|budget| {
             budget.covers(
                 projects::charged_project(spool, master),
                 person.unwrap_or(OWNER),
@@ -171,15 +171,15 @@ impl SitePolicy {
     }
 
     /// Returns whether a site-wide budget is used up.
-    pub fn is_spent(&self) -> bool {
-        self.spent
+    pub fn is_site_budget_spent(&self) -> bool {
+        self.spent_budgets
             .iter()
             .any(|budget| budget.project.is_none() && budget.person.is_none())
     }
 
     /// Returns whether the site may start tasks.
     pub fn is_open(&self) -> bool {
-        !self.is_draining && self.rules.state == SiteState::Open && !self.is_spent()
+        !self.is_draining && self.rules.state == SiteState::Open && !self.is_site_budget_spent()
     }
 
     /// Returns whether the connection limit allows another child.

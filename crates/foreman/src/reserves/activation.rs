@@ -48,7 +48,8 @@ impl Foreman {
             .get(&master)
             .is_some_and(|project| project.is_replaced);
         let has_entries = !stored.entries.is_empty();
-        let mut since_contact = Span::millis(wall.ms_at(now).saturating_sub(stored.contact_ms));
+        let mut since_contact =
+            Span::millis(wall.ms_at(now).saturating_sub(stored.last_contact_ms));
         // Journal the contact when the link is lost, and periodically while the link is up.
         if has_just_disconnected || is_connected && has_entries && since_contact >= CONTACT_INTERVAL
         {
@@ -69,9 +70,9 @@ impl Foreman {
     }
 
     fn may_run_reserve(&mut self, now: Time, master: MasterId) -> bool {
-        // After a restart, wait until `settled_at`, because the master may be about to reconnect
+        // After a restart, wait until `startup_ends_at`, because the master may be about to reconnect
         // and workers may still be running these tasks.
-        self.reserves.schedule_check(now, self.settled_at);
+        self.reserves.schedule_check(now, self.startup_ends_at);
         let now_ms = self.config.wall.ms_at(now);
         // A drain is a period in which the master's tasks must not start on the named host or site.
         let mut drains = self
@@ -84,7 +85,7 @@ impl Foreman {
             Some(&drain.name) == self.links.site.as_ref()
                 && (drain.begins_ms..drain.ends_ms).contains(&now_ms)
         });
-        now >= self.settled_at
+        now >= self.startup_ends_at
             && self.policy.is_open()
             && self.allows_reserves()
             && !is_drained
@@ -112,14 +113,14 @@ impl Foreman {
             // Within each priority, order the tasks round-robin by submitter: everyone's first
             // task, then everyone's second, and so on. The order matters because the first leases
             // may get slots immediately.
-            let mut counts = BTreeMap::new();
+            let mut tasks_by_submitter = BTreeMap::new();
             let sort_keys = stored.entries.iter().map(|(task, entry)| {
                 let priority = Reverse(entry.template.policy.priority);
-                let count: &mut u64 = counts
+                let round: &mut u64 = tasks_by_submitter
                     .entry((priority, &entry.template.submitter))
                     .or_default();
-                *count += 1;
-                (priority, *count, *task)
+                *round += 1;
+                (priority, *round, *task)
             });
             reserve.pending = BTreeSet::from_iter(sort_keys)
                 .into_iter()
@@ -133,7 +134,7 @@ impl Foreman {
                 .len()
                 .saturating_sub(PLACEMENTS_PER_CALL_MAX),
         );
-        self.leases.needs_turn |= !reserve.pending.is_empty();
+        self.leases.needs_tick |= !reserve.pending.is_empty();
         for task in batch.into_iter().rev() {
             self.lease_entry(master, task, out);
         }
@@ -149,8 +150,8 @@ impl Foreman {
             key,
             attempt_no: entry.assigned.attempt_no,
         };
-        let losses = spool.reserves.losses.get(&attempt).map_or(0, Vec::len);
-        if losses > SITE_RESTARTS_MAX
+        let loss_count = spool.reserves.losses.get(&attempt).map_or(0, Vec::len);
+        if loss_count > SITE_RESTARTS_MAX
             || self.is_under_way(attempt)
             || !self.policy.may_start(spool, master, &entry.template)
             || self.exceeds_failure_limit(master, &entry.template)

@@ -41,7 +41,7 @@ impl Foreman {
             self.report_losses(link, master, out);
             // After a restart, do not report tasks as unstarted until all workers have listed their
             // attempts, because any of the tasks may turn out to be running.
-            if self.awaited.is_none() {
+            if self.awaited_inventories.is_none() {
                 // `cut` splits a list into frames. With a weight of zero, only the count limits a
                 // frame.
                 for reserved in cut(unused, |_| 0) {

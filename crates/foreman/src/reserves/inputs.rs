@@ -21,7 +21,7 @@ use crate::{Effect, Foreman};
 pub(super) struct ReserveInputs {
     /// The number of entries that use each template (settings that many tasks share). A template
     /// adds one reference to each of its files, however many entries use it.
-    templates: BTreeMap<TemplateId, u64>,
+    entries_per_template: BTreeMap<TemplateId, u64>,
     /// Each file with its reference count.
     files: BTreeMap<Digest, (QueuedFile, u64)>,
     missing: BTreeSet<QueuedFile>,
@@ -59,7 +59,7 @@ impl Foreman {
         } = self;
         let is_disk_short = self.disk.is_full() || cache.exceeds_disk_limit();
         let lacks_space = is_disk_short || self.journal.spool().results.len() >= RESULTS_HELD_MAX;
-        self.leases.needs_turn |=
+        self.leases.needs_tick |=
             std::mem::replace(&mut reserves.lacks_space, lacks_space) != lacks_space;
         let mut check_times = Vec::new();
         for (master, reserve) in &mut reserves.by_master {
@@ -73,7 +73,7 @@ impl Foreman {
                 None => is_disk_short && !reserve.is_active && now >= inputs.kept_until,
             };
             if must_shrink {
-                self.leases.needs_turn |= inputs.unpin_half(now, cache);
+                self.leases.needs_tick |= inputs.unpin_half(now, cache);
             } else if let Some(link) = link
                 && now >= inputs.paused_until
                 && !cache.is_fetching_for_tasks()
@@ -118,7 +118,7 @@ pub(super) fn entries_with_inputs<'a>(
 impl ReserveInputs {
     /// Adds the inputs of a new entry, and pins the files that are already stored.
     pub fn add(&mut self, cache: &mut Cache, task: &Assigned, template: &Template) {
-        let entry_count = self.templates.entry(task.template).or_default();
+        let entry_count = self.entries_per_template.entry(task.template).or_default();
         *entry_count += 1;
         // Only the first entry that uses a template adds the template's files.
         let template_files = (*entry_count == 1)
@@ -151,9 +151,12 @@ impl ReserveInputs {
 
     /// Undoes [`ReserveInputs::add`].
     pub fn remove(&mut self, cache: &mut Cache, entry: &ReserveEntry) {
-        let entry_count = self.templates.remove(&entry.assigned.template).unwrap_or(0);
+        let entry_count = self
+            .entries_per_template
+            .remove(&entry.assigned.template)
+            .unwrap_or(0);
         if entry_count > 1 {
-            self.templates
+            self.entries_per_template
                 .insert(entry.assigned.template, entry_count - 1);
         }
         // Only the last entry that uses a template removes the template's files.
@@ -181,7 +184,7 @@ impl ReserveInputs {
     }
 
     /// Unpins all files.
-    pub fn release(self, cache: &mut Cache) {
+    pub fn unpin_all(self, cache: &mut Cache) {
         self.pinned
             .iter()
             .for_each(|queued| cache.unpin_as_oldest(queued.file.digest));

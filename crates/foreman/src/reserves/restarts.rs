@@ -181,7 +181,7 @@ impl Foreman {
     /// running these attempts.
     pub(crate) fn abandoned_checkpoints(&self) -> Vec<SpooledResult> {
         let saved = self.stored_reserves().saved.iter().filter(|(attempt, _)| {
-            self.awaited.is_none()
+            self.awaited_inventories.is_none()
                 && !self.leases.has_lease(**attempt)
                 && self.entry_of(**attempt).is_none()
                 && !self.has_result(**attempt)
@@ -341,7 +341,7 @@ impl Foreman {
         if let Some(reserve) = self.reserves.by_master.get_mut(&master) {
             reserve.pending.push(task);
         }
-        self.leases.needs_turn = true;
+        self.leases.needs_tick = true;
     }
 }
 

@@ -19,21 +19,21 @@ use crate::links::site_links::SiteLinks;
 
 /// The activity of the children, and the last summary sent to each parent.
 #[derive(Debug)]
-pub(crate) struct SiteReports {
+pub(crate) struct ActivityReporter {
     site: String,
     pub table: ActivityTable,
     debounce: Debounce,
-    sent: BTreeMap<LinkId, Vec<SiteActivity>>,
+    last_sent: BTreeMap<LinkId, Vec<SiteActivity>>,
 }
 
-impl SiteReports {
+impl ActivityReporter {
     /// Creates the reporting state for the foreman with this identity.
     pub fn new(identity: Peer) -> Self {
         Self {
             site: identity.site.clone(),
             table: ActivityTable::of_foreman(identity),
             debounce: Debounce::default(),
-            sent: BTreeMap::new(),
+            last_sent: BTreeMap::new(),
         }
     }
 
@@ -61,7 +61,8 @@ impl SiteReports {
     /// loads (guarantee F6).
     pub fn report(&mut self, leases: &SiteLeases, links: &SiteLinks, out: &mut Vec<Effect>) {
         let sites = self.site_activities(leases, links);
-        self.sent.retain(|link, _| links.parents.contains(*link));
+        self.last_sent
+            .retain(|link, _| links.parents.contains(*link));
         for link in links.parents.links() {
             let (mut sites, mut loads_left) = (sites.clone(), LOADS_MAX);
             for site in &mut sites {
@@ -70,8 +71,8 @@ impl SiteReports {
                 site.loads.truncate(loads_left);
                 loads_left -= site.loads.len();
             }
-            if self.sent.get(&link) != Some(&sites) {
-                self.sent.insert(link, sites.clone());
+            if self.last_sent.get(&link) != Some(&sites) {
+                self.last_sent.insert(link, sites.clone());
                 out.push(send_now(link, Activity::Sites(sites)));
             }
         }

@@ -123,7 +123,7 @@ pub(crate) fn send_pools(
     foreman_name: &str,
     out: &mut Vec<Effect>,
 ) {
-    let is_needed = parents.take_needs_pools() && pools.has_table();
+    let is_needed = parents.take_needs_pool_update() && pools.has_table();
     if pools.take_changed() || is_needed {
         let frame = Pools {
             pools: pools.summaries(),

@@ -92,7 +92,7 @@ impl Foreman {
             .map(|(peer, _)| parent_link_status(peer));
         let activity = self.activity.as_ref();
         // The first note appears while a restarted foreman waits for its children to reconnect.
-        let notes = (self.awaited.as_ref())
+        let notes = (self.awaited_inventories.as_ref())
             .map(|awaited| NoteKind::Restarted(awaited.to_restart_status(now)))
             .into_iter()
             .chain(
@@ -102,7 +102,7 @@ impl Foreman {
             )
             .chain(self.disk.is_full().then_some(NoteKind::ForemanDiskFull))
             .chain(self.policy.notes())
-            .chain(self.budget_notes(now, link))
+            .chain(self.budget_warnings(now, link))
             .chain(self.pools.pending_notes())
             .chain(
                 (self.leases.sched.site_drained_names())

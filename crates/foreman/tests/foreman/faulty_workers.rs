@@ -114,10 +114,10 @@ fn tasks_that_wait_at_a_site_without_workers_are_returned() {
         [(first(1), Loss::LinkLost), (first(2), Loss::Evicted)]
     );
     // The site runs tasks again once a new worker connects.
-    let large = harness.add_worker("w2", 4);
+    let new_worker = harness.add_worker("w2", 4);
     harness.assign(master, MASTER, 1, &[first(3)], &[]);
     harness.receive(
-        large,
+        new_worker,
         Offer {
             host: "w2".to_owned(),
             shapes: vec![(Resources::cores(4), 1)],
@@ -133,5 +133,8 @@ fn tasks_that_wait_at_a_site_without_workers_are_returned() {
             reserve: None,
         },
     );
-    assert_eq!(summarize(&harness.take_frames(large)).assigned, [first(3)]);
+    assert_eq!(
+        summarize(&harness.take_frames(new_worker)).assigned,
+        [first(3)]
+    );
 }

@@ -229,8 +229,8 @@ impl Harness {
         self.send_inventory(link, held, true);
     }
 
-    pub fn send_inventory(&mut self, link: LinkId, held: &[TaskAttempt], settled: bool) {
-        self.receive(link, inventory(held, settled));
+    pub fn send_inventory(&mut self, link: LinkId, held: &[TaskAttempt], is_final: bool) {
+        self.receive(link, inventory(held, is_final));
     }
 
     pub fn disconnect(&mut self, link: LinkId) {

@@ -71,7 +71,7 @@ fn only_a_more_recent_takeover_is_asked_to_raise_its_epoch() {
     // Process 1 connects with epoch 9000. Process 2 connects 10 s later with epoch 5000, and says
     // that it took over `age_s` seconds ago. If that was after process 1 connected, the foreman
     // asks process 2 to raise its epoch past 9000. Otherwise the foreman closes the link.
-    for (age_s, is_later) in [(Some(5), true), (Some(20), false), (None, false)] {
+    for (age_s, is_takeover_newer) in [(Some(5), true), (Some(20), false), (None, false)] {
         let mut harness = Harness::new();
         let process = |epoch, process| MasterProcess {
             master: MASTER,
@@ -96,10 +96,13 @@ fn only_a_more_recent_takeover_is_asked_to_raise_its_epoch() {
         let raise = Frame::from(RaiseEpoch {
             epoch: Epoch(10_000),
         });
-        assert_eq!(harness.take_frames(link).contains(&raise), is_later);
+        assert_eq!(
+            harness.take_frames(link).contains(&raise),
+            is_takeover_newer
+        );
         assert_eq!(
             harness.closed.contains(&(link, CloseCode::OtherCopy)),
-            !is_later
+            !is_takeover_newer
         );
     }
 }

@@ -127,7 +127,7 @@ fn a_successor_goes_to_the_worker_that_has_made_its_input() {
 }
 
 #[test]
-fn lease_ahead_starts_immediately_if_its_predecessor_is_spooled() {
+fn lease_ahead_starts_at_once_if_its_predecessor_has_finished() {
     let mut harness = Harness::new();
     let master = harness.connect_parent("m1");
     let worker = harness.add_worker("w1", 1);

@@ -39,13 +39,13 @@ fn a_vacated_attempt_goes_to_no_other_worker() {
 
 #[test]
 fn abandoned_long_run_is_adopted_when_its_worker_reconnects() {
-    for (seconds, is_kept) in [(80, true), (5, false)] {
+    for (run_time_s, is_kept) in [(80, true), (5, false)] {
         let (mut harness, master, worker) = site_with_running_task();
         harness.disconnect(worker);
         harness.advance(WORKER_GRACE);
         let worker = harness.connect(&peer(Role::Worker, "w1"), Relation::Child);
         let mut held = inventory(&[first(1)], true);
-        held.held[0].run_time = Span::secs(seconds);
+        held.held[0].run_time = Span::secs(run_time_s);
 
         harness.receive(worker, held);
         harness.tick();
@@ -57,19 +57,19 @@ fn abandoned_long_run_is_adopted_when_its_worker_reconnects() {
 
 #[test]
 fn new_attempt_replaces_a_short_run_but_not_a_long_run() {
-    let second = (TaskId(1), attempt_no(1, 2));
-    for (seconds, ended) in [(80, second), (5, first(1))] {
+    let second_attempt = (TaskId(1), attempt_no(1, 2));
+    for (run_time_s, evicted) in [(80, second_attempt), (5, first(1))] {
         let (mut harness, master, worker) = site_with_running_task();
-        harness.advance(Span::secs(seconds));
+        harness.advance(Span::secs(run_time_s));
 
-        harness.assign(master, MASTER, 1, &[second], &[]);
+        harness.assign(master, MASTER, 1, &[second_attempt], &[]);
 
         let master_frames = harness.take_summary(master);
-        assert_eq!(master_frames.lost, [(ended, Loss::Evicted)]);
-        assert_eq!(master_frames.held == [first(1)], ended == second);
+        assert_eq!(master_frames.lost, [(evicted, Loss::Evicted)]);
+        assert_eq!(master_frames.held == [first(1)], evicted == second_attempt);
         assert_eq!(
             harness.take_summary(worker).cancelled.is_empty(),
-            ended == second
+            evicted == second_attempt
         );
     }
 }

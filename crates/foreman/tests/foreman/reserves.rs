@@ -101,7 +101,7 @@ fn an_interrupted_task_continues_from_its_checkpoint_and_the_master_gets_one_res
     // The task saves checkpoints after 30 s and 70 s of work. If its third run succeeds, which
     // takes 1 s, the result covers all 71 s. If that run is lost, the result has the last
     // checkpoint.
-    for (last_end, saved, wall) in [
+    for (last_end, checkpoint_s, wall_s) in [
         (AttemptEnd::Ran(ran(Ok(()), &[])), None, 71),
         (AttemptEnd::Lost(Loss::Evicted), Some(70), 1),
     ] {
@@ -128,23 +128,23 @@ fn an_interrupted_task_continues_from_its_checkpoint_and_the_master_gets_one_res
         let result = &harness.foreman.spool().results[&attempt(first(1))];
         assert_eq!(
             result.checkpoint().map(|checkpoint| checkpoint.run_time),
-            saved.map(Span::secs)
+            checkpoint_s.map(Span::secs)
         );
-        assert_eq!(result.measured.wall, Span::secs(wall));
+        assert_eq!(result.measured.wall, Span::secs(wall_s));
     }
 }
 
 #[test]
 fn unconfirmed_loss_is_restarted_when_the_master_disconnects() {
     for end in [AttemptEnd::Lost(Loss::Evicted), interrupted(30)] {
-        for has_answered in [false, true] {
+        for is_loss_confirmed in [false, true] {
             let (mut harness, master, worker) = site();
             harness.template.checkpoint = true;
             harness.assign(master, MASTER, 1, &[first(1)], &[]);
             harness.receive(worker, reports(first(1), end.clone()));
             harness.advance(Span::secs(10));
             harness.take_frames(worker);
-            if has_answered {
+            if is_loss_confirmed {
                 harness.receive(master, empty_reserve_frame());
                 harness.receive(
                     master,
@@ -157,7 +157,7 @@ fn unconfirmed_loss_is_restarted_when_the_master_disconnects() {
             harness.disconnect(master);
             assert_eq!(
                 harness.take_summary(worker).assigned.is_empty(),
-                has_answered
+                is_loss_confirmed
             );
         }
     }

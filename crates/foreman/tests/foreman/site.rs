@@ -54,11 +54,11 @@ fn the_site_offers_the_sum_of_its_workers_by_shape() {
 #[test]
 fn excess_shapes_are_merged_without_losing_workers() {
     let mut harness = Harness::new();
-    let worker = harness.connect(&peer(Role::Foreman, "f2"), Relation::Child);
+    let child_foreman = harness.connect(&peer(Role::Foreman, "f2"), Relation::Child);
     // An offer lists at most 256 shapes (worker sizes). The child has 256, and w1 adds one more.
     let cores = (1..=256).map(|n| (Resources::cores(n), 1)).collect();
     harness.receive(
-        worker,
+        child_foreman,
         Offer {
             host: "f2".to_owned(),
             shapes: cores,
@@ -74,7 +74,7 @@ fn excess_shapes_are_merged_without_losing_workers() {
             reserve: None,
         },
     );
-    harness.list_held(worker, &[]);
+    harness.list_held(child_foreman, &[]);
     harness.add_worker("w1", 300);
     let master = harness.connect_parent("m1");
     harness.tick();

@@ -152,11 +152,11 @@ pub(crate) async fn find(
         }
     };
     if let Ok(None) | Err(_) = catalog_result
-        && let Some((text, _)) = reachable_masters(host)
+        && let Some((address_text, _)) = reachable_masters(host)
             .into_iter()
             .find(|(_, name)| name == project)
     {
-        let candidates = addresses::resolve(&[text]).await;
+        let candidates = addresses::resolve(&[address_text]).await;
         return Ok(addresses::first_that_answers(&candidates, credentials, &[Role::Master]).await);
     }
     // Wait for a catalog election only after trying the masters, so that it delays only commands
@@ -207,8 +207,11 @@ async fn find_without_catalog(
 fn reachable_masters(host: &JoinedHost) -> Vec<(String, String)> {
     let peers = host.peers_at(host.parents()).into_iter();
     peers
-        .filter_map(|(text, peer)| {
-            Some((text, peer.filter(|peer| peer.role == Role::Master)?.name))
+        .filter_map(|(address_text, peer)| {
+            Some((
+                address_text,
+                peer.filter(|peer| peer.role == Role::Master)?.name,
+            ))
         })
         .collect()
 }

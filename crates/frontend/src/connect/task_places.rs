@@ -15,11 +15,11 @@ use crate::{Client, ClientError};
 #[derive(Debug, Default)]
 pub struct TaskPlaces {
     page: WorkerPage,
-    tasks: HashMap<TaskId, TaskLocation>,
+    tasks: HashMap<TaskId, TaskPlace>,
 }
 
 #[derive(Debug)]
-struct TaskLocation {
+struct TaskPlace {
     phase: Phase,
     /// Index into `page.workers`, if the task is on a worker.
     worker: Option<usize>,
@@ -40,17 +40,17 @@ impl TaskPlaces {
         let site_tasks = page.tasks_at_sites.iter().map(|(task, phase)| {
             (
                 *task,
-                TaskLocation {
+                TaskPlace {
                     phase: *phase,
                     worker: None,
                     run_time: Span::ZERO,
                 },
             )
         });
-        let mut tasks: HashMap<TaskId, TaskLocation> = site_tasks.collect();
+        let mut tasks: HashMap<TaskId, TaskPlace> = site_tasks.collect();
         for (worker_index, worker) in page.workers.iter().enumerate() {
             for task in &worker.tasks {
-                let location = TaskLocation {
+                let place = TaskPlace {
                     phase: task.run_time.map_or(Phase::Staging, |_| Phase::Running),
                     worker: Some(worker_index),
                     run_time: task.run_time.unwrap_or_default(),
@@ -58,9 +58,9 @@ impl TaskPlaces {
                 // A straggler may run on two workers at once. Show the attempt that has run longer.
                 if tasks
                     .get(&task.task)
-                    .is_none_or(|existing| existing.run_time <= location.run_time)
+                    .is_none_or(|existing| existing.run_time <= place.run_time)
                 {
-                    tasks.insert(task.task, location);
+                    tasks.insert(task.task, place);
                 }
             }
         }
@@ -75,11 +75,11 @@ impl TaskPlaces {
     /// Fills in the phase, run time, site and host of an unfinished task.
     pub fn fill_in(&self, record: &mut TaskRecord) {
         let is_open = [TaskState::Waiting, TaskState::Running].contains(&record.state);
-        let Some(location) = self.tasks.get(&record.task).filter(|_| is_open) else {
+        let Some(place) = self.tasks.get(&record.task).filter(|_| is_open) else {
             return;
         };
-        (record.open_phase, record.wall) = (Some(location.phase), location.run_time);
-        if let Some(worker) = location
+        (record.open_phase, record.wall) = (Some(place.phase), place.run_time);
+        if let Some(worker) = place
             .worker
             .map(|worker_index| &self.page.workers[worker_index])
         {

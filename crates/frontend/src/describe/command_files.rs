@@ -56,7 +56,7 @@ pub struct CommandFiles {
     listings: Listings,
     syntax: Syntax,
     warnings: Mutex<Warnings>,
-    has_checked_computed_names: AtomicBool,
+    has_checked_runtime_names: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -74,7 +74,7 @@ impl CommandFiles {
             listings: Listings::below("."),
             syntax,
             warnings: Mutex::default(),
-            has_checked_computed_names: AtomicBool::new(false),
+            has_checked_runtime_names: AtomicBool::new(false),
         }
     }
 
@@ -94,14 +94,14 @@ impl CommandFiles {
         // Do not warn about `*` or `.` if the command uses `cd`, because they may then refer to
         // another directory.
         let changes_directory = words.iter().any(|word| word.text == "cd");
-        for word in words.iter().filter(|_| self.entries.sends_files()) {
+        for word in words.iter().filter(|_| self.entries.uploads_files()) {
             if !word.pattern.as_deref().is_some_and(is_bare_star) {
                 search.add_word(word, word);
             } else if !changes_directory {
                 search.warn_of_all_files("* matches");
             }
         }
-        if self.entries.sends_files()
+        if self.entries.uploads_files()
             && !changes_directory
             && scans_current_directory(command, &words)
         {
@@ -121,7 +121,7 @@ impl CommandFiles {
         sandbox_row: &Row,
         declarations: &Declarations<'_>,
     ) -> Vec<NamedFile> {
-        if !self.entries.sends_files() {
+        if !self.entries.uploads_files() {
             return Vec::new();
         }
         let mut search = self.search(declarations);
@@ -152,14 +152,11 @@ impl CommandFiles {
         }
         // Warn about file names that are known only at run time, such as `$dir/a.fq`. Check only
         // the first task, because each check may scan the files of all tasks.
-        if !self
-            .has_checked_computed_names
-            .swap(true, Ordering::Relaxed)
-        {
+        if !self.has_checked_runtime_names.swap(true, Ordering::Relaxed) {
             let patterns = command.unknown_patterns(row);
             patterns
                 .iter()
-                .for_each(|pattern| search.warn_of_computed_name(pattern, row));
+                .for_each(|pattern| search.warn_of_runtime_name(pattern, row));
         }
         search.found
     }
@@ -180,7 +177,7 @@ impl CommandFiles {
         let (files, found) = (self, Vec::new());
         Search {
             finder: files,
-            declared: declarations,
+            declarations,
             found,
         }
     }
@@ -197,7 +194,7 @@ impl CommandFiles {
 /// The search for the files of one task.
 struct Search<'a, 'd> {
     finder: &'a CommandFiles,
-    declared: &'a Declarations<'d>,
+    declarations: &'a Declarations<'d>,
     found: Vec<NamedFile>,
 }
 
@@ -215,7 +212,7 @@ impl Search<'_, '_> {
     /// them.
     fn add_word(&mut self, original: &CommandWord, word: &CommandWord) {
         let exists = || self.finder.entries.contains(&word.text);
-        if word.is_overwritten && exists() && (self.declared.outputs)().covers(&word.text) {
+        if word.is_overwritten && exists() && (self.declarations.outputs)().covers(&word.text) {
             // Do not upload the file, because it is the result of an earlier run.
             return;
         }
@@ -233,7 +230,7 @@ impl Search<'_, '_> {
             // output.
             let is_option_value = word.starts_with('-') && word.ends_with(part);
             let exists = || self.finder.entries.find(original) != LocalEntry::None;
-            if is_option_value || exists() && !(self.declared.outputs)().has_name(part) {
+            if is_option_value || exists() && !(self.declarations.outputs)().has_name(part) {
                 self.add_path(original, part);
             }
         }
@@ -248,7 +245,7 @@ impl Search<'_, '_> {
         // upload is `../data/a.bam.bai`.
         let is_next_to_argument = original != word
             && self.finder.entries.find(original) != LocalEntry::None
-            && !(self.declared.outputs)().has_name(word);
+            && !(self.declarations.outputs)().has_name(word);
         let path = if is_next_to_argument { original } else { word };
         match self.finder.entries.find(path) {
             LocalEntry::Uploaded => self.push(path, word),
@@ -271,7 +268,7 @@ impl Search<'_, '_> {
             )
         };
         let mut paths = self.finder.listings.matches(original);
-        paths.retain(|path| !(self.declared.outputs)().is_result_of(pattern, &name_of(path)));
+        paths.retain(|path| !(self.declarations.outputs)().is_result_of(pattern, &name_of(path)));
         if local_entries::is_within_limit(&paths) {
             for path in paths
                 .iter()
@@ -298,7 +295,9 @@ impl Search<'_, '_> {
 
     fn warn_of_large_directory(&self, path: &str) {
         let syntax = self.finder.syntax;
-        if !(self.declared.inputs)().overlaps(path) && !(self.declared.outputs)().has_name(path) {
+        if !(self.declarations.inputs)().overlaps(path)
+            && !(self.declarations.outputs)().has_name(path)
+        {
             self.finder.warn(format!(
                 "{} has {}, so it is not uploaded automatically: add {} or {}",
                 printable(path),
@@ -311,15 +310,15 @@ impl Search<'_, '_> {
 
     /// Warns if a name that is computed at run time, approximated by `pattern`, matches files that
     /// are not uploaded.
-    fn warn_of_computed_name(&self, pattern: &str, row: &Row) {
+    fn warn_of_runtime_name(&self, pattern: &str, row: &Row) {
         let mut paths = self.finder.listings.matches(pattern);
-        let inputs = (self.declared.inputs)();
+        let inputs = (self.declarations.inputs)();
         if pattern.starts_with('/') || paths.iter().any(|path| inputs.covers(path)) {
             return;
         }
         let found = self.found.iter().map(|file| &file.path);
         let uploads: SentFiles = found.chain(&row.values).collect();
-        paths.retain(|path| !uploads.covers(path) && !(self.declared.outputs)().covers(path));
+        paths.retain(|path| !uploads.covers(path) && !(self.declarations.outputs)().covers(path));
         if let Some(path) = paths.first() {
             let syntax = self.finder.syntax;
             self.finder.warn(format!(
@@ -340,7 +339,7 @@ impl Search<'_, '_> {
             return;
         }
         let mut paths = self.finder.listings.matches(word);
-        paths.retain(|path| !(self.declared.outputs)().covers(path));
+        paths.retain(|path| !(self.declarations.outputs)().covers(path));
         if self.has_undeclared_path(&paths) {
             self.finder.warn(
                 "no shell expands the * unless the command is one quoted string, and the files that it \
@@ -354,7 +353,7 @@ impl Search<'_, '_> {
     /// such as "* matches".
     fn warn_of_all_files(&self, subject: &str) {
         let mut paths = self.finder.listings.matches("*");
-        paths.retain(|path| !(self.declared.outputs)().has_name(path));
+        paths.retain(|path| !(self.declarations.outputs)().has_name(path));
         let syntax = self.finder.syntax;
         if self.has_undeclared_path(&paths) {
             self.finder.warn(format!(
@@ -366,7 +365,7 @@ impl Search<'_, '_> {
     }
 
     fn has_undeclared_path(&self, paths: &[String]) -> bool {
-        let inputs = (self.declared.inputs)();
+        let inputs = (self.declarations.inputs)();
         !paths.iter().all(|path| inputs.covers(path))
     }
 }

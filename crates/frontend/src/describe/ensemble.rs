@@ -262,8 +262,8 @@ impl Ensemble {
     }
 
     /// Returns the position, counted from 0, of the task with this number.
-    pub fn place_of(&self, number: u64) -> Option<u64> {
-        self.sources.place_of(number)
+    pub fn position_of(&self, number: u64) -> Option<u64> {
+        self.sources.position_of(number)
     }
 
     /// Marks the tasks at these positions as already submitted, and moves them to the end. Returns
@@ -309,12 +309,12 @@ impl Ensemble {
     /// Returns the arguments of the task at `position`, each labelled with its column's name or number.
     pub fn named_arguments_of(&self, position: u64) -> Vec<(String, String)> {
         let values = self.arguments_of(position).into_iter().enumerate();
-        let name = |position: usize| match self.sources.name_of(position) {
-            Some(name) => name.to_owned(),
+        let column_label = |position: usize| match self.sources.name_of(position) {
+            Some(column_label) => column_label.to_owned(),
             None => (position + 1).to_string(),
         };
         values
-            .map(|(position, value)| (name(position), value))
+            .map(|(position, value)| (column_label(position), value))
             .collect()
     }
 
@@ -339,7 +339,7 @@ impl Ensemble {
 
     /// Whether the ensemble had any tasks before selection.
     pub(crate) fn has_rows(&self) -> bool {
-        self.sources.unselected_len() > 0
+        self.sources.len_before_selection() > 0
     }
 
     /// Limits how many of the ensemble's tasks run at once.

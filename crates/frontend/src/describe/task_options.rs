@@ -26,7 +26,7 @@ use values::{GpuAmount, check_counted};
 pub use by_name::OptionValue;
 pub(crate) use destinations::parse_destinations;
 pub use destinations::split_output_to;
-pub use environment::{PassedVariables, select_variables};
+pub use environment::{InheritedVariables, select_variables};
 pub use update::parse_update;
 
 /// Task options, named as in `muster submit`. Strings are encoded as described in [`os_text`].
@@ -244,7 +244,7 @@ impl TaskOptions {
             TaskHosts::Others => (self.jobs, self.feature.clone(), self.resource.clone()),
         };
         Template {
-            environment: select_variables(&self.env, self.passed_variables(hosts)),
+            environment: select_variables(&self.env, self.inherited_variables(hosts)),
             resources: self.resources(),
             policy: self.policy(),
             category: self.category.clone().unwrap_or_default(),
@@ -329,11 +329,11 @@ impl TaskOptions {
         self.in_place || self.env_all || self.env.iter().any(|text| !text.contains('='))
     }
 
-    fn passed_variables(&self, hosts: TaskHosts) -> PassedVariables {
+    fn inherited_variables(&self, hosts: TaskHosts) -> InheritedVariables {
         match hosts {
-            TaskHosts::Others if self.in_place => PassedVariables::All,
-            TaskHosts::Others if self.env_all => PassedVariables::AllButOwn,
-            TaskHosts::Own | TaskHosts::Others => PassedVariables::None,
+            TaskHosts::Others if self.in_place => InheritedVariables::All,
+            TaskHosts::Others if self.env_all => InheritedVariables::AllButOwn,
+            TaskHosts::Own | TaskHosts::Others => InheritedVariables::None,
         }
     }
 

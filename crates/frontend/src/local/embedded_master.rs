@@ -68,7 +68,7 @@ impl EmbeddedMaster {
                 share_dir: Some(options.share_dir),
             },
             project: options.project,
-            register: options.register,
+            address_file: options.register,
             advertise: Vec::new(),
             discovery: (!options.catalog.is_empty()).then(|| Discovery {
                 catalog: options.catalog,

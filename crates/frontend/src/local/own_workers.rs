@@ -38,7 +38,7 @@ impl Diagnostic for AllExcluded {
 /// Fails if every worker is excluded.
 pub fn check_own_workers(
     excluded: &[String],
-    federations: &[OwnWorkers],
+    worker_groups: &[OwnWorkers],
 ) -> Result<(), AllExcluded> {
     if excluded.is_empty() {
         return Ok(());
@@ -47,9 +47,9 @@ pub fn check_own_workers(
     if let Some(name) = excluded.iter().find(|name| names_host(name, &host)) {
         return Err(AllExcluded(name.clone()));
     }
-    let mut workers = federations
+    let mut workers = worker_groups
         .iter()
-        .flat_map(|federation| federation.names())
+        .flat_map(|group| group.names())
         .peekable();
     if workers.peek().is_some()
         && workers.all(|names| names.iter().any(|name| excluded.contains(name)))

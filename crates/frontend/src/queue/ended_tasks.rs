@@ -198,13 +198,13 @@ fn list_files(
     streams: TaskStreams,
 ) -> DownloadedFiles {
     let names = declared_outputs.iter().map(|destination| &destination.name);
-    let special = run_result.dropped_names(DropReason::Special);
+    let special_files = run_result.dropped_names(DropReason::Special);
     let mut files = DownloadedFiles {
         unmatched: names
             .filter(|name| is_pattern(name) && *name != muster_proto::task::WHOLE_DIRECTORY)
             .cloned()
             .collect(),
-        left_out: special.map(ToString::to_string).collect(),
+        left_out: special_files.map(ToString::to_string).collect(),
         stdout: streams.stdout,
         stderr: streams.stderr,
         ..DownloadedFiles::default()

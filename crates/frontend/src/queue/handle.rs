@@ -123,7 +123,7 @@ impl QueueHandle {
         let default_timeout = parts
             .master
             .as_ref()
-            .map_or(RECONNECT_TIMEOUT, |_| FIRST_ANSWER_TIMEOUT);
+            .map_or(RECONNECT_TIMEOUT, |_| CONNECT_TIMEOUT);
         let options = QueueOptions {
             client: ClientOptions {
                 durability: parts
@@ -138,7 +138,7 @@ impl QueueHandle {
                 reconnect_timeout: parts.reconnect_timeout.unwrap_or(default_timeout),
                 share_dir: parts.share_dir,
             },
-            connect_timeout: parts.reconnect_timeout.unwrap_or(FIRST_ANSWER_TIMEOUT),
+            connect_timeout: parts.reconnect_timeout.unwrap_or(CONNECT_TIMEOUT),
             master_use: match parts.master {
                 Some(_) => MasterUse::Exclusive,
                 None => MasterUse::Shared,
@@ -474,6 +474,6 @@ fn check_counts(task: &NewTask) -> Result<(), CallError> {
 }
 
 /// Default timeout for the initial connection to the master.
-const FIRST_ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of interned templates.
 const TEMPLATES_MAX: usize = 256;

@@ -133,7 +133,7 @@ impl QueueInputs {
                 .iter()
                 .find(|archive| stamp.is_some() && archive.stamp == stamp)
             {
-                Some(cached) => self.share_archive(cached.file).file,
+                Some(cached) => self.add_archive_reference(cached.file).file,
                 None => self.add_archive(entries)?.file,
             };
             archives.push(CachedArchive { stamp, file });
@@ -143,7 +143,7 @@ impl QueueInputs {
         if pack_result.is_ok() {
             let archive_inputs = archives
                 .iter()
-                .map(|archive| self.share_archive(archive.file));
+                .map(|archive| self.add_archive_reference(archive.file));
             inputs.extend(archive_inputs.map(|input| (String::new(), input)));
         }
         let evicted = self.directories.insert(path, archives);
@@ -167,7 +167,7 @@ impl QueueInputs {
     }
 
     /// Adds a reference to an archive that is already a buffer.
-    fn share_archive(&mut self, file: FileRef) -> QueueInput {
+    fn add_archive_reference(&mut self, file: FileRef) -> QueueInput {
         *self.buffers.entry(file.digest).or_default() += 1;
         QueueInput {
             file,

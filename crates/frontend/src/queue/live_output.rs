@@ -32,7 +32,7 @@ pub enum OutputReceiver {
 
 /// A chunk of a running task's output.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WrittenPart {
+pub struct LiveChunk {
     /// The task's number in the queue.
     pub number: u64,
     pub source: OutputSource,
@@ -166,7 +166,7 @@ impl WatchedOutput {
     fn forward(&self, state: &QueueState, number: u64, chunk: &OutputChunk) -> io::Result<()> {
         match &self.receiver {
             OutputReceiver::File(path) => write_chunk(path, chunk),
-            OutputReceiver::Program => state.add_live_output(WrittenPart {
+            OutputReceiver::Program => state.add_live_output(LiveChunk {
                 number,
                 source: self.source.clone(),
                 chunk: chunk.clone(),

@@ -82,18 +82,21 @@ impl MapRows {
 
     /// Adds downloaded results, each paired with its queue number, to the maps' records.
     ///
-    /// `unplaced` lists the files that could not be written. For each affected task, returns the
+    /// `write_failures` lists the files that could not be written. For each affected task, returns the
     /// directory in which they were saved instead, or `None` if only the master has them.
     pub(super) async fn add_results(
         &self,
         client: &Client,
         results: impl Iterator<Item = (u64, (&Outcome, &TaskStreams))>,
         places: &ResultPlaces,
-        unplaced: &BTreeMap<TaskId, Vec<UnplacedResult>>,
+        write_failures: &BTreeMap<TaskId, Vec<UnplacedResult>>,
     ) -> BTreeMap<TaskId, Option<PathBuf>> {
         let rows = results.filter_map(|(number, (outcome, streams))| {
             let (run, number) = self.lock().remove(&number)?;
-            let unplaced = unplaced.get(&outcome.task).cloned().unwrap_or_default();
+            let write_failures = write_failures
+                .get(&outcome.task)
+                .cloned()
+                .unwrap_or_default();
             Some((
                 run,
                 MapResult {
@@ -101,7 +104,7 @@ impl MapRows {
                     outcome,
                     streams,
                     files: places.take_files(outcome.task),
-                    unplaced,
+                    unplaced: write_failures,
                 },
             ))
         });
@@ -155,7 +158,7 @@ impl EndedTask {
                 .and_then(|state| location.read(&state))
                 .unwrap_or_default();
             // Index 0 is stdout, and 1 is stderr. The record may hold less than the task wrote.
-            files.cut_streams =
+            files.truncated_streams =
                 [0, 1].map(|index| (streams[index].len() as u64) < location.written[index]);
             [files.stdout, files.stderr] = streams.map(StreamContents::Memory);
         }

@@ -50,10 +50,10 @@ struct OpenTask {
 impl QueueNotes {
     /// Sets the kind of library client, which determines whether warnings are printed and how they
     /// spell options.
-    pub fn set_program(&self, program: &str) {
+    pub fn set_program(&self, language: &str) {
         let mut notes = self.lock();
-        notes.is_silent = program == "c";
-        notes.syntax = if program == "python" {
+        notes.is_silent = language == "c";
+        notes.syntax = if language == "python" {
             Syntax::Python
         } else {
             Syntax::CommandLine

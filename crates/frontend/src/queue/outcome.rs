@@ -68,7 +68,7 @@ pub struct DownloadedFiles {
     pub stderr: StreamContents,
     /// Whether `[stdout, stderr]` are truncated, which can happen if they were restored from a run
     /// record.
-    pub cut_streams: [bool; 2],
+    pub truncated_streams: [bool; 2],
     /// The download error, if any.
     pub error: Option<String>,
 }

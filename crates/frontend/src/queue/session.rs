@@ -301,11 +301,12 @@ impl QueueSession<'_> {
         &self,
         progress: &mut SubmitProgress,
     ) -> Result<Vec<PendingTask>, QueueError> {
-        let (mut ready_tasks, mut numbers, mut replaced) =
+        let (mut ready_tasks, mut ready_numbers, mut replaced) =
             (Vec::new(), BTreeSet::new(), Vec::new());
         while let Some(mut task) = progress.unsent.unchecked.pop_front() {
-            let is_unsent =
-                |number| numbers.contains(&number) || progress.unsent.waiting.contains_key(&number);
+            let is_unsent = |number| {
+                ready_numbers.contains(&number) || progress.unsent.waiting.contains_key(&number)
+            };
             if dependency_numbers(&task.body).any(is_unsent) {
                 progress.unsent.unchecked.push_front(task);
                 break;
@@ -333,7 +334,7 @@ impl QueueSession<'_> {
                 }
             };
             match earlier {
-                EarlierTask::Continued(id) if self.state.continue_earlier(task.number, id) => {
+                EarlierTask::Continued(id) if self.state.reuse_earlier(task.number, id) => {
                     self.client.rely_on(&[(id, id)].into_iter().collect());
                     self.release_buffers(task.buffers);
                     continue;
@@ -341,7 +342,7 @@ impl QueueSession<'_> {
                 EarlierTask::Replaced(id) => replaced.push(id),
                 EarlierTask::Continued(_) | EarlierTask::None => {}
             }
-            numbers.insert(task.number);
+            ready_numbers.insert(task.number);
             ready_tasks.push(task);
         }
         self.cancel_replaced(replaced).await?;
@@ -567,10 +568,13 @@ impl QueueSession<'_> {
     async fn fail_refused(
         &self,
         batch: &mut Vec<PendingTask>,
-        unsent: &BTreeMap<Digest, ClientError>,
+        upload_errors: &BTreeMap<Digest, ClientError>,
     ) -> Result<(), QueueError> {
-        let cause_of =
-            |task: &PendingTask| task.files.iter().find_map(|(digest, _)| unsent.get(digest));
+        let cause_of = |task: &PendingTask| {
+            task.files
+                .iter()
+                .find_map(|(digest, _)| upload_errors.get(digest))
+        };
         for task in std::mem::take(batch) {
             // Files with equal contents are uploaded once, so the file that changed may belong to
             // another task. Retry with this task's own paths.
@@ -621,7 +625,7 @@ impl QueueSession<'_> {
             let arrivals = tokio::select! {
                 arrivals = watch.next() => arrivals?,
                 () = self.state.tasks_registered.notified() => {
-                    watch.add(self.state.take_unwatched());
+                    watch.add(self.state.take_newly_registered());
                     continue;
                 }
             };

@@ -29,7 +29,7 @@ use tokio::sync::Notify;
 
 use super::QueueError;
 use super::awaited::TaskIdMap;
-use super::live_output::{WatchedOutput, WatchedTask, WrittenPart};
+use super::live_output::{LiveChunk, WatchedOutput, WatchedTask};
 use super::outcome::{EndedTask, QueueTaskRecord};
 use super::submission_log::LoggedSubmission;
 use super::{OutputDestination, TaskError};
@@ -133,9 +133,9 @@ struct StateFields {
     /// Numbers of submitted tasks by id.
     numbers: BTreeMap<TaskId, u64>,
     /// Outputs to follow while their tasks run, by task number.
-    watched: BTreeMap<u64, Vec<WatchedOutput>>,
+    watched_outputs: BTreeMap<u64, Vec<WatchedOutput>>,
     /// Live output that the application has not taken yet.
-    live_output: Vec<WrittenPart>,
+    live_output: Vec<LiveChunk>,
     /// The ended tasks that the application has not taken yet.
     ready: VecDeque<EndedTask>,
     /// Open tasks whose outcomes go to a channel instead of `ready`.
@@ -148,7 +148,7 @@ struct StateFields {
     /// The last task that an earlier process submitted.
     last_earlier: TaskId,
     /// Number of earlier tasks whose outcome the application has not taken, excluding `dormant`.
-    earlier_untaken: u64,
+    earlier_untaken_count: u64,
     /// The earlier tasks whose outcomes this queue waits for.
     earlier: BTreeMap<TaskId, LoggedSubmission>,
     /// Earlier tasks with keys, for which the queue does not wait yet. If the restarted application
@@ -163,7 +163,7 @@ struct StateFields {
     /// that method is first called.
     new_ids: Option<Vec<(u64, TaskIdentity)>>,
     /// Tasks that have ids, but whose outcomes the connection thread has not requested yet.
-    unwatched: Vec<TaskRange>,
+    newly_registered: Vec<TaskRange>,
     /// The async callers that wait for an ended task.
     wakers: Vec<Waker>,
 }
@@ -174,7 +174,7 @@ impl Default for StateFields {
             requests: Vec::new(),
             tasks: BTreeMap::new(),
             numbers: BTreeMap::new(),
-            watched: BTreeMap::new(),
+            watched_outputs: BTreeMap::new(),
             live_output: Vec::new(),
             ready: VecDeque::new(),
             redirected: BTreeMap::new(),
@@ -183,13 +183,13 @@ impl Default for StateFields {
             failure: None,
             last_number: 0,
             last_earlier: TaskId(0),
-            earlier_untaken: 0,
+            earlier_untaken_count: 0,
             earlier: BTreeMap::new(),
             dormant: BTreeMap::new(),
             taken: Some(TaskSet::default()),
             id_map: TaskIdMap::default(),
             new_ids: None,
-            unwatched: Vec::new(),
+            newly_registered: Vec::new(),
             wakers: Vec::new(),
         }
     }
@@ -339,7 +339,7 @@ impl QueueState {
             };
             state.tasks.insert(number, open_task);
             state.numbers.insert(task, number);
-            state.unwatched.push((task, task));
+            state.newly_registered.push((task, task));
             state.id_map.register(number, task);
         }
         drop(state);
@@ -348,12 +348,12 @@ impl QueueState {
 
     /// Maps the queue's task `number` to a `task` that an earlier process submitted. Returns false
     /// if this queue has already received that task's outcome.
-    pub(super) fn continue_earlier(&self, number: u64, task: TaskId) -> bool {
+    pub(super) fn reuse_earlier(&self, number: u64, task: TaskId) -> bool {
         let mut state = self.lock();
         if task > state.last_earlier {
-            state.unwatched.push((task, task));
+            state.newly_registered.push((task, task));
         } else if state.earlier.remove(&task).is_some() {
-            state.earlier_untaken -= 1;
+            state.earlier_untaken_count -= 1;
         } else {
             return false;
         }
@@ -368,16 +368,16 @@ impl QueueState {
     }
 
     /// Removes and returns the tasks that were registered or adopted since the last call.
-    pub(super) fn take_unwatched(&self) -> Vec<TaskRange> {
-        std::mem::take(&mut self.lock().unwatched)
+    pub(super) fn take_newly_registered(&self) -> Vec<TaskRange> {
+        std::mem::take(&mut self.lock().newly_registered)
     }
 
     /// Fails the tasks whose outcomes another command has collected.
-    pub(super) fn fail_collected_elsewhere(&self, taken: &TaskSet) {
-        for task in taken.ranges().flat_map(tasks_of) {
+    pub(super) fn fail_collected_elsewhere(&self, collected: &TaskSet) {
+        for task in collected.ranges().flat_map(tasks_of) {
             let mut state = self.lock();
             let number = state.numbers.remove(&task);
-            state.earlier_untaken -= u64::from(state.earlier.remove(&task).is_some());
+            state.earlier_untaken_count -= u64::from(state.earlier.remove(&task).is_some());
             drop(state);
             if let Some(number) = number {
                 self.fail_task(number, TaskError::ResultTaken);
@@ -397,13 +397,13 @@ impl QueueState {
         for (number, task) in numbers.iter().zip(tasks.map(TaskId)) {
             state.numbers.insert(task, *number);
             // If the task's key matched an earlier task, stop tracking that task separately.
-            state.earlier_untaken -= u64::from(state.earlier.remove(&task).is_some());
+            state.earlier_untaken_count -= u64::from(state.earlier.remove(&task).is_some());
             state.id_map.register(*number, task);
             if let Some(open_task) = state.tasks.get_mut(number) {
                 open_task.task = Some(task);
             }
         }
-        state.unwatched.extend(ranges);
+        state.newly_registered.extend(ranges);
         drop(state);
         self.tasks_registered.notify_one();
     }
@@ -476,7 +476,7 @@ impl QueueState {
     pub fn watch_outputs(&self, number: u64, outputs: Vec<WatchedOutput>) {
         let mut state = self.lock();
         if state.tasks.contains_key(&number) && !outputs.is_empty() {
-            state.watched.insert(number, outputs);
+            state.watched_outputs.insert(number, outputs);
             drop(state);
             self.outputs_watched.notify_one();
         }
@@ -484,7 +484,7 @@ impl QueueState {
 
     /// Returns whether any outputs are copied while their tasks run.
     pub fn has_watched_outputs(&self) -> bool {
-        !self.lock().watched.is_empty()
+        !self.lock().watched_outputs.is_empty()
     }
 
     /// Returns the tasks whose live output is polled next. There are three groups: the `running`
@@ -493,7 +493,10 @@ impl QueueState {
     pub(super) fn watched_tasks(&self, running: &[u64], last_polled: u64) -> Vec<WatchedTask> {
         let state = self.lock();
         let waiting_after = |number: u64| {
-            let after = state.watched.range(number + 1..).map(|(number, _)| *number);
+            let after = state
+                .watched_outputs
+                .range(number + 1..)
+                .map(|(number, _)| *number);
             after
                 .filter(|number| running.binary_search(number).is_err())
                 .take(WAITING_TASKS_POLLED)
@@ -508,7 +511,7 @@ impl QueueState {
             Some(WatchedTask {
                 number,
                 id: state.task_id(number)?,
-                outputs: state.watched.get(&number)?.clone(),
+                outputs: state.watched_outputs.get(&number)?.clone(),
             })
         });
         tasks.collect()
@@ -518,9 +521,9 @@ impl QueueState {
     ///
     /// # Errors
     /// Fails if the application has not consumed the earlier output.
-    pub(super) fn add_live_output(&self, part: WrittenPart) -> io::Result<()> {
+    pub(super) fn add_live_output(&self, part: LiveChunk) -> io::Result<()> {
         let mut state = self.lock();
-        if state.live_output.len() >= WRITTEN_PARTS_MAX {
+        if state.live_output.len() >= LIVE_CHUNKS_MAX {
             return Err(io::ErrorKind::WouldBlock.into());
         }
         state.live_output.push(part);
@@ -530,7 +533,7 @@ impl QueueState {
     }
 
     /// Removes and returns what running tasks have written since the last call.
-    pub fn take_written(&self) -> Vec<WrittenPart> {
+    pub fn take_live_output(&self) -> Vec<LiveChunk> {
         std::mem::take(&mut self.lock().live_output)
     }
 
@@ -549,7 +552,7 @@ impl QueueState {
     pub fn end_task(&self, task: TaskId) -> Option<(QueueTaskRecord, Vec<OutputDestination>)> {
         let mut state = self.lock();
         let (number, open_task) = if let Some(number) = state.numbers.remove(&task) {
-            state.watched.remove(&number);
+            state.watched_outputs.remove(&number);
             (number, state.tasks.remove(&number)?)
         } else {
             // An earlier task's number equals its id.
@@ -569,7 +572,7 @@ impl QueueState {
     pub fn fail_task(&self, number: u64, error: TaskError) {
         self.map_rows.remove(number);
         let mut state = self.lock();
-        state.watched.remove(&number);
+        state.watched_outputs.remove(&number);
         let open_task = state.tasks.remove(&number).unwrap_or_default();
         let record = QueueTaskRecord {
             number,
@@ -720,7 +723,7 @@ impl QueueState {
     /// Returns the number of tasks of earlier processes whose outcome has not been taken.
     pub fn earlier_pending_count(&self) -> u64 {
         let state = self.lock();
-        state.earlier_untaken + state.dormant.len() as u64
+        state.earlier_untaken_count + state.dormant.len() as u64
     }
 
     /// Records that the connection has ended, for this reason.
@@ -743,14 +746,15 @@ impl QueueState {
 
 impl StateFields {
     fn await_earlier(&mut self, tasks: BTreeMap<TaskId, LoggedSubmission>) {
-        self.earlier_untaken += tasks.len() as u64;
-        self.unwatched.extend(to_ranges(tasks.keys().copied()));
+        self.earlier_untaken_count += tasks.len() as u64;
+        self.newly_registered
+            .extend(to_ranges(tasks.keys().copied()));
         self.earlier.extend(tasks);
     }
 
     fn take_ended(&mut self) -> Option<EndedTask> {
         let ended = self.ready.pop_front()?;
-        self.earlier_untaken -= u64::from(ended.is_from_before_restart());
+        self.earlier_untaken_count -= u64::from(ended.is_from_before_restart());
         Some(ended)
     }
 
@@ -775,7 +779,7 @@ impl From<LoggedSubmission> for OpenQueueTask {
 /// The size of each of the two groups of waiting tasks that `watched_tasks` returns.
 const WAITING_TASKS_POLLED: usize = 32;
 /// Maximum number of live output chunks, of up to 64 KiB each, buffered for the application.
-const WRITTEN_PARTS_MAX: usize = 256;
+const LIVE_CHUNKS_MAX: usize = 256;
 
 #[cfg(test)]
 mod tests;

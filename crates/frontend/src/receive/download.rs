@@ -139,17 +139,14 @@ fn temporary_files(task: TaskId, run_result: &RunResult) -> [Option<ResultFile>;
             bytes: stream.bytes,
         })
     };
-    let archive_file = run_result
+    let archive = run_result
         .outputs
         .iter()
         .find(|output| output.is_archive() && output.is_for_user());
     let files = [
         ("stdout", stream_file(&run_result.stdout)),
         ("stderr", stream_file(&run_result.stderr)),
-        (
-            "outputs.tar",
-            archive_file.map(|archive_file| archive_file.file),
-        ),
+        ("outputs.tar", archive.map(|archive| archive.file)),
     ];
     files.map(|(name, file)| {
         let target = DownloadTarget {

@@ -25,7 +25,7 @@ use muster_proto::{TaskId, os_text};
 
 use crate::StreamContents;
 use crate::describe::sandbox_path::local_path;
-use dropped_files::DroppedFiles;
+use dropped_files::DiscardedFiles;
 pub use dropped_files::warn_of_discarded;
 pub use expected_environment::ExpectedEnvironment;
 pub use missing_program::MissingProgram;
@@ -63,7 +63,7 @@ pub struct RunNotes {
     syntax: Syntax,
     related: RelatedFiles,
     unsent: UnsentFiles,
-    dropped: DroppedFiles,
+    discarded: DiscardedFiles,
     missing_programs: BTreeMap<String, Occurrences>,
     /// The workers that ran a shell command in `sh` instead of bash.
     without_bash: Occurrences,
@@ -112,7 +112,7 @@ impl RunNotes {
         let stdout_errors = missing_file_lines(&run_result.stdout.tail);
         self.unsent
             .add(run_result, &(stdout_errors + &stderr), task);
-        self.dropped.add(run_result);
+        self.discarded.add(run_result);
         self.has_sandboxes |= task.directory().is_some();
         let has_started = run_result.measured.wall.0 > 0;
         if has_started && task.prefers_bash() && !run_result.ran_in_bash {
@@ -215,7 +215,7 @@ impl RunNotes {
         });
         killed
             .into_iter()
-            .chain(self.dropped.describe(self.syntax))
+            .chain(self.discarded.describe(self.syntax))
             .collect()
     }
 

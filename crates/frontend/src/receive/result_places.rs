@@ -68,7 +68,7 @@ pub struct PlacedFile {
     pub digest: u64,
     /// The requested path, if the result was renamed to protect a file that this command did not
     /// write.
-    pub wanted: Option<PathBuf>,
+    pub requested_path: Option<PathBuf>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -85,7 +85,7 @@ type FileKey = (u64, u64, Vec<u8>);
 /// Maximum number of overwritten files that a note lists.
 const REPLACED_NAMES_MAX: usize = 5;
 /// Maximum number of entries in `recent_results` (about 20 MB).
-const GENERATION_RESULTS_MAX: usize = 100_000;
+const RECENT_RESULTS_MAX: usize = 100_000;
 
 /// Notes about results for the user.
 #[derive(Clone, Debug, Default)]
@@ -110,7 +110,7 @@ pub struct ResultNotes {
 #[derive(Clone, Debug)]
 pub struct RenamedResult {
     pub task: TaskId,
-    pub wanted: PathBuf,
+    pub requested_path: PathBuf,
     /// The actual path.
     pub path: PathBuf,
     pub reason: RenameReason,
@@ -232,7 +232,7 @@ impl ResultPlaces {
         self.lock().files.entry(task).or_default().push(PlacedFile {
             path,
             digest,
-            wanted: None,
+            requested_path: None,
         });
     }
 
@@ -271,7 +271,7 @@ impl ResultPlaces {
         let key = |name: &[u8]| (device, inode, name.to_vec());
         let mut state = self.lock();
         // Rotate the two maps to bound the memory, however many results a command receives.
-        if self.started_at.is_some() && state.recent_results.len() >= GENERATION_RESULTS_MAX {
+        if self.started_at.is_some() && state.recent_results.len() >= RECENT_RESULTS_MAX {
             state.older_results = std::mem::take(&mut state.recent_results);
         }
         let mut origin = state.origins.get(&task).copied().unwrap_or_default();
@@ -321,7 +321,7 @@ impl ResultPlaces {
         if let Some(reason) = reason.filter(|_| previous.is_none()) {
             state.notes.renamed.push(RenamedResult {
                 task,
-                wanted: requested_path.to_owned(),
+                requested_path: requested_path.to_owned(),
                 path: path.clone(),
                 reason,
             });
@@ -333,7 +333,7 @@ impl ResultPlaces {
         state.files.entry(task).or_default().push(PlacedFile {
             path,
             digest: truncate_digest(digest),
-            wanted: is_displaced.then(|| requested_path.to_owned()),
+            requested_path: is_displaced.then(|| requested_path.to_owned()),
         });
         Ok(name)
     }
@@ -357,7 +357,7 @@ impl PlacementState {
         match rustix::fs::renameat(dir, name, dir, &*new_name) {
             Ok(()) => self.notes.renamed.push(RenamedResult {
                 task,
-                wanted: path.to_owned(),
+                requested_path: path.to_owned(),
                 path: path.with_file_name(OsStr::from_bytes(&new_name)),
                 reason: RenameReason::LaterRun,
             }),

@@ -84,9 +84,9 @@ pub(crate) struct DeliveryFinder {
 }
 
 impl DeliveryFinder {
-    pub fn new(state: &Path) -> DeliveryFinder {
+    pub fn new(state_dir: &Path) -> DeliveryFinder {
         DeliveryFinder {
-            index: RunIndex::open(state),
+            index: RunIndex::open(state_dir),
             searched_dirs: BTreeSet::new(),
             unread_runs: BTreeSet::new(),
             read: BTreeSet::new(),
@@ -117,9 +117,9 @@ impl Deliveries {
     ///
     /// # Errors
     /// Fails if a record cannot be read.
-    pub fn of_directory(state: &Path, directory: &Path) -> Result<Deliveries, FileError> {
+    pub fn of_directory(state_dir: &Path, directory: &Path) -> Result<Deliveries, FileError> {
         let mut deliveries = Deliveries::default();
-        for record in RunIndex::open(state).records_in(&super::run_record::text_of(directory)) {
+        for record in RunIndex::open(state_dir).records_in(&super::run_record::text_of(directory)) {
             deliveries.add_record(record?)?;
         }
         Ok(deliveries)

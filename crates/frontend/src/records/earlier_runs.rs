@@ -112,12 +112,12 @@ struct ReplayState {
     /// The submitted tasks, keyed by task number and `read_at`.
     planned: HashMap<(u64, Option<FileTime>), Arc<PlannedTask>>,
     /// The identities of the tasks, in the order of their submits.
-    order: Vec<u64>,
+    submit_order: Vec<u64>,
     /// Maps each task number to the id of the original task. A retry keeps the number but gets a
     /// new id.
-    first_ends: HashMap<u64, TaskId>,
+    first_task_ids: HashMap<u64, TaskId>,
     /// The shared files of an earlier run of the same command that was killed.
-    before_kill: Option<InputsByPath>,
+    shared_inputs_before_kill: Option<InputsByPath>,
 }
 
 impl EarlierRun {
@@ -177,7 +177,7 @@ impl EarlierRuns {
         // started.
         let is_open = |identity: &&u64| self.tasks[*identity].open.is_some();
         let started = replay
-            .order
+            .submit_order
             .iter()
             .filter(is_open)
             .take(record.start.own_slots as usize);
@@ -200,16 +200,16 @@ impl EarlierRuns {
                     self.tasks.entry(planned.identity).or_default(),
                     Arc::new(planned),
                 );
-                replay.order.push(planned.identity);
+                replay.submit_order.push(planned.identity);
                 replay
                     .planned
                     .insert((planned.number, planned.read_at), Arc::clone(&planned));
                 if let Some(killed_submit) = task
                     .first_unfinished
                     .as_ref()
-                    .filter(|_| replay.before_kill.is_none())
+                    .filter(|_| replay.shared_inputs_before_kill.is_none())
                 {
-                    replay.before_kill = self.runs[killed_submit.run]
+                    replay.shared_inputs_before_kill = self.runs[killed_submit.run]
                         .shared
                         .get(&None)
                         .map(InputsByPath::of);
@@ -237,7 +237,7 @@ impl EarlierRuns {
                 self.runs[run].changes.insert(changes.read_at, changes);
             }
             RunEntry::Touched(mut files) => {
-                self.mark_leftovers(&mut files, replay.before_kill.as_ref());
+                self.mark_leftovers(&mut files, replay.shared_inputs_before_kill.as_ref());
                 // All tasks share these files, so there is no identity or task id.
                 self.add_writes(run, None, [TaskId(0); 2], &files);
             }
@@ -297,7 +297,7 @@ impl EarlierRuns {
             end.touched.extend(first_delivery.touched);
         }
         self.mark_leftovers(&mut end.touched, inputs_before_kill.as_ref());
-        let first = *replay.first_ends.entry(end.number).or_insert(end.task);
+        let first = *replay.first_task_ids.entry(end.number).or_insert(end.task);
         self.add_writes(run, Some(end.identity), [end.task, first], &end.touched);
         self.runs[run].ended_ms = self.runs[run].ended_ms.max(end.ended_ms);
         self.runs[run].expect_scan(end.read_at);

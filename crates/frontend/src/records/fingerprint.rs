@@ -119,7 +119,7 @@ pub struct FilesBelow {
     /// The relative path and metadata of each file.
     pub files: Vec<(String, Metadata)>,
     /// Whether the listing was truncated at the entry limit.
-    pub is_cut: bool,
+    pub is_truncated: bool,
 }
 
 /// Lists a directory's files recursively, top level first. Skips the internal files of git and
@@ -135,7 +135,7 @@ pub fn files_below(
         for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
             count += 1;
             if count > entries_max {
-                listing.is_cut = true;
+                listing.is_truncated = true;
                 return listing;
             }
             let name = entry.file_name();

@@ -102,7 +102,7 @@ impl UndeliveredResults {
             for position in numbers
                 .iter()
                 .rev()
-                .filter_map(|number| ensemble.place_of(*number))
+                .filter_map(|number| ensemble.position_of(*number))
             {
                 let command = ensemble.command_of(position);
                 // Results are matched by command line, so skip tasks whose file arguments were

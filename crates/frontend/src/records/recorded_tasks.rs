@@ -224,7 +224,8 @@ impl RecordedTasks {
         let Some(mut record) = RunRecord::open(&self.state, part.run)? else {
             return Ok(None);
         };
-        let mut outcomes = record.read_ends(&|end| (end.number, end.task) == (number, task))?;
+        let mut outcomes =
+            record.read_ended_tasks(&|end| (end.number, end.task) == (number, task))?;
         Ok(outcomes.pop().map(|end| (part.run, end)))
     }
 

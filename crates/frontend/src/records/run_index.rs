@@ -12,7 +12,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::dirs;
-use super::run_record::{RECORDS, RunEntry, RunRecord, numbered_entries, run_numbers, text_of};
+use super::run_record::{RECORDS_DIR, RunEntry, RunRecord, numbered_entries, run_numbers, text_of};
 use crate::FileError;
 use crate::describe::ensemble::short_digest;
 
@@ -158,7 +158,7 @@ fn key_dir(state: &Path, key: &str) -> PathBuf {
 }
 
 fn index_dir(state: &Path) -> PathBuf {
-    state.join(RECORDS).join("index")
+    state.join(RECORDS_DIR).join("index")
 }
 
 /// The key of the runs with results outside their own directories, as with `--output-dir /data`.

@@ -418,10 +418,10 @@ pub struct RecordWriter {
     pub number: u64,
     file: File,
     path: PathBuf,
-    state: PathBuf,
+    state_dir: PathBuf,
     /// Whether `run_index`, which finds runs by directory, already lists this run as having results
     /// outside its working directory.
-    reaches_outside: bool,
+    is_indexed_as_outside: bool,
 }
 
 /// A record that is open for reading.
@@ -438,21 +438,21 @@ pub struct RunRecord {
 }
 
 impl RecordWriter {
-    /// Creates a record in the directory `state`, and deletes expired records.
+    /// Creates a record in the directory `state_dir`, and deletes expired records.
     ///
     /// # Errors
     /// Fails if the record cannot be written.
-    pub fn create(state: &Path, start: &RunStart) -> Result<RecordWriter, FileError> {
-        let dir = state.join(RECORDS);
+    pub fn create(state_dir: &Path, start: &RunStart) -> Result<RecordWriter, FileError> {
+        let dir = state_dir.join(RECORDS_DIR);
         dirs::create_private(&dir).map_err(|source| FileError::new(&dir, source))?;
-        let existing_runs = run_numbers(state);
+        let existing_runs = run_numbers(state_dir);
         let mut number = existing_runs.last().map_or(1, |last| last + 1);
         let mut options = OpenOptions::new();
         options.append(true).create_new(true).mode(0o600);
         let writer = loop {
             let path = dir.join(number.to_string());
             match options.open(&path) {
-                Ok(file) => break RecordWriter::new(state, number, file),
+                Ok(file) => break RecordWriter::new(state_dir, number, file),
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => number += 1,
                 Err(source) => return Err(FileError::new(&path, source)),
             }
@@ -460,8 +460,8 @@ impl RecordWriter {
         // Ignore errors. Without file locking, other commands merely see the run as finished.
         writer.file.lock().ok();
         lines::append(&writer.file, &writer.path, std::slice::from_ref(start))?;
-        run_index::add(state, &start.directory, writer.number)?;
-        remove_expired(state, &existing_runs, &writer.file);
+        run_index::add(state_dir, &start.directory, writer.number)?;
+        remove_expired(state_dir, &existing_runs, &writer.file);
         Ok(writer)
     }
 
@@ -470,27 +470,27 @@ impl RecordWriter {
     ///
     /// # Errors
     /// Fails if the record cannot be written.
-    pub fn reopen(state: &Path, number: u64) -> Result<RecordWriter, FileError> {
-        let path = record_path(state, number);
+    pub fn reopen(state_dir: &Path, number: u64) -> Result<RecordWriter, FileError> {
+        let path = record_path(state_dir, number);
         let file = lines::open_for_append(&path)?;
         file.try_lock().ok();
-        Ok(RecordWriter::new(state, number, file))
+        Ok(RecordWriter::new(state_dir, number, file))
     }
 
-    fn new(state: &Path, number: u64, file: File) -> RecordWriter {
+    fn new(state_dir: &Path, number: u64, file: File) -> RecordWriter {
         RecordWriter {
             number,
             file,
-            path: record_path(state, number),
-            state: state.to_owned(),
-            reaches_outside: false,
+            path: record_path(state_dir, number),
+            state_dir: state_dir.to_owned(),
+            is_indexed_as_outside: false,
         }
     }
 
     /// Removes the record.
     pub fn discard(&self) {
         // Ignore errors, because a leftover record lists only tasks without an outcome.
-        snapshots::remove(&self.state, self.number);
+        snapshots::remove(&self.state_dir, self.number);
         drop(fs::remove_file(&self.path));
     }
 
@@ -499,9 +499,9 @@ impl RecordWriter {
     /// # Errors
     /// Fails if the record cannot be written.
     pub fn add(&mut self, entries: &[RunEntry]) -> Result<(), FileError> {
-        if !self.reaches_outside && entries.iter().any(run_index::reaches_outside) {
-            run_index::add(&self.state, run_index::OUTSIDE_KEY, self.number)?;
-            self.reaches_outside = true;
+        if !self.is_indexed_as_outside && entries.iter().any(run_index::reaches_outside) {
+            run_index::add(&self.state_dir, run_index::OUTSIDE_KEY, self.number)?;
+            self.is_indexed_as_outside = true;
         }
         lines::append(&self.file, &self.path, entries)
     }
@@ -513,8 +513,8 @@ impl RunRecord {
     ///
     /// # Errors
     /// Fails if the record cannot be read.
-    pub fn open(state: &Path, number: u64) -> Result<Option<RunRecord>, FileError> {
-        let path = record_path(state, number);
+    pub fn open(state_dir: &Path, number: u64) -> Result<Option<RunRecord>, FileError> {
+        let path = record_path(state_dir, number);
         let to_error = |source| FileError::new(&path, source);
         let file = match File::open(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -555,7 +555,7 @@ impl RunRecord {
     ///
     /// # Errors
     /// Fails if the record cannot be read.
-    pub fn read_ends(
+    pub fn read_ended_tasks(
         &mut self,
         matches: &dyn Fn(&TaskEntry) -> bool,
     ) -> Result<Vec<TaskEntry>, FileError> {
@@ -593,12 +593,12 @@ impl RunRecord {
 }
 
 /// Returns the numbers of the recorded runs, in ascending order.
-pub fn run_numbers(state: &Path) -> Vec<u64> {
-    numbered_entries(&state.join(RECORDS))
+pub fn run_numbers(state_dir: &Path) -> Vec<u64> {
+    numbered_entries(&state_dir.join(RECORDS_DIR))
 }
 
-fn record_path(state: &Path, number: u64) -> PathBuf {
-    state.join(RECORDS).join(number.to_string())
+fn record_path(state_dir: &Path, number: u64) -> PathBuf {
+    state_dir.join(RECORDS_DIR).join(number.to_string())
 }
 
 /// Returns the names in a directory that are numbers, in ascending order.
@@ -612,7 +612,7 @@ pub(super) fn numbered_entries(dir: &Path) -> Vec<u64> {
 
 /// Removes expired records, oldest first. Stops at the first unexpired record, so that a task's
 /// newer outcome is never deleted while an older one remains.
-fn remove_expired(state: &Path, numbers: &[u64], newest: &File) {
+fn remove_expired(state_dir: &Path, numbers: &[u64], newest: &File) {
     let modified = |file: &File| {
         file.metadata()
             .and_then(|metadata| metadata.modified())
@@ -620,16 +620,16 @@ fn remove_expired(state: &Path, numbers: &[u64], newest: &File) {
     };
     let is_expired = |number: &u64| {
         let age = |file: &File| modified(newest)?.duration_since(modified(file)?).ok();
-        File::open(record_path(state, *number))
+        File::open(record_path(state_dir, *number))
             .is_ok_and(|file| age(&file) > Some(RECORD_LIFETIME) && file.try_lock_shared().is_ok())
     };
     for number in numbers.iter().copied().take_while(is_expired) {
-        if let Ok(Some(record)) = RunRecord::open(state, number) {
-            run_index::remove(state, &record.start.directory, number);
+        if let Ok(Some(record)) = RunRecord::open(state_dir, number) {
+            run_index::remove(state_dir, &record.start.directory, number);
         }
-        snapshots::remove(state, number);
+        snapshots::remove(state_dir, number);
         // Ignore errors, because another command may be removing it too.
-        drop(fs::remove_file(record_path(state, number)));
+        drop(fs::remove_file(record_path(state_dir, number)));
     }
 }
 
@@ -637,7 +637,7 @@ fn remove_expired(state: &Path, numbers: &[u64], newest: &File) {
 /// snapshots (see the module `snapshots`).
 pub const RECORD_VERSION: u32 = 1;
 /// The directory of the records, below the state directory.
-pub(super) const RECORDS: &str = "records";
+pub(super) const RECORDS_DIR: &str = "records";
 /// How long a record is kept after its last entry.
 const RECORD_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
 
@@ -650,8 +650,8 @@ mod tests {
 
     #[test]
     fn record_is_private_tolerates_a_truncated_line_and_expires() {
-        let state = tempfile::tempdir().unwrap();
-        let create = || RecordWriter::create(state.path(), &RunStart::default()).unwrap();
+        let state_dir = tempfile::tempdir().unwrap();
+        let create = || RecordWriter::create(state_dir.path(), &RunStart::default()).unwrap();
         let mut first = create();
         first.add(&[RunEntry::Exit(3)]).unwrap();
         first.file.write_all(b"{\"task\":{\"num").unwrap();
@@ -661,7 +661,7 @@ mod tests {
             .set_modified(metadata.modified().unwrap() - 2 * RECORD_LIFETIME)
             .unwrap();
 
-        let mut record = RunRecord::open(state.path(), 1).unwrap().unwrap();
+        let mut record = RunRecord::open(state_dir.path(), 1).unwrap().unwrap();
         assert!(record.is_running);
         let mut entries = Vec::new();
         record
@@ -672,19 +672,19 @@ mod tests {
 
         create();
         assert_eq!(
-            run_numbers(state.path()),
+            run_numbers(state_dir.path()),
             [1, 2],
             "a running command keeps its record"
         );
         first.file.unlock().unwrap();
         create().add(&[RunEntry::Exit(0)]).unwrap();
         let has_succeeded = |number| {
-            RunRecord::open(state.path(), number)
+            RunRecord::open(state_dir.path(), number)
                 .unwrap()
                 .unwrap()
                 .has_succeeded()
         };
         assert_eq!([2, 3].map(has_succeeded), [false, true]);
-        assert_eq!(run_numbers(state.path()), [2, 3]);
+        assert_eq!(run_numbers(state_dir.path()), [2, 3]);
     }
 }

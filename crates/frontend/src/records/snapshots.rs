@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::fingerprint::{self, Listing, MISSING, NAMED_ENTRIES_MAX};
-use super::run_record::{RECORDS, RunStart};
+use super::run_record::{RECORDS_DIR, RunStart};
 use super::submitted_tasks::RunPart;
 use super::{dirs, lines};
 use crate::FileError;
@@ -54,44 +54,51 @@ enum SnapshotLine {
 }
 
 /// Records the directory of a run that is about to submit its tasks.
-pub(crate) fn write_start(state: &Path, part: RunPart, start: &RunStart) -> Result<(), FileError> {
+pub(crate) fn write_start(
+    state_dir: &Path,
+    part: RunPart,
+    start: &RunStart,
+) -> Result<(), FileError> {
     let files = list(start)
         .into_iter()
         .map(|(path, metadata)| (path, stamp(&metadata)));
-    append(state, part, SnapshotLine::Start(files.collect()))
+    append(state_dir, part, SnapshotLine::Start(files.collect()))
 }
 
 /// Records that the changes to `paths` have been reported to the user.
 pub(crate) fn mark_reported(
-    state: &Path,
+    state_dir: &Path,
     part: RunPart,
     paths: Vec<String>,
 ) -> Result<(), FileError> {
-    append(state, part, SnapshotLine::Reported(paths))
+    append(state_dir, part, SnapshotLine::Reported(paths))
 }
 
 /// Reads the snapshot of a run. Sandboxed runs and runs of earlier releases have none.
-pub(crate) fn read_start(state: &Path, part: RunPart) -> Result<Option<Snapshot>, FileError> {
+pub(crate) fn read_start(state_dir: &Path, part: RunPart) -> Result<Option<Snapshot>, FileError> {
     let mut snapshot = None;
-    lines::read(&path_of(state, part.run), 0, &mut |(read_at, line): (
-        Option<FileTime>,
-        SnapshotLine,
-    )| match line {
-        _ if read_at != part.read_at => {}
-        SnapshotLine::Start(files) => {
-            snapshot = Some(Snapshot {
-                files,
-                ..Snapshot::default()
-            })
-        }
-        SnapshotLine::Reported(paths) => snapshot.get_or_insert_default().reported.extend(paths),
-    })?;
+    lines::read(
+        &path_of(state_dir, part.run),
+        0,
+        &mut |(read_at, line): (Option<FileTime>, SnapshotLine)| match line {
+            _ if read_at != part.read_at => {}
+            SnapshotLine::Start(files) => {
+                snapshot = Some(Snapshot {
+                    files,
+                    ..Snapshot::default()
+                })
+            }
+            SnapshotLine::Reported(paths) => {
+                snapshot.get_or_insert_default().reported.extend(paths)
+            }
+        },
+    )?;
     Ok(snapshot)
 }
 
 /// Removes the snapshots of a run, if it has any.
-pub(super) fn remove(state: &Path, run: u64) {
-    fs::remove_file(path_of(state, run)).ok();
+pub(super) fn remove(state_dir: &Path, run: u64) {
+    fs::remove_file(path_of(state_dir, run)).ok();
 }
 
 /// Lists the regular files in the directory of a run, except Muster's own files.
@@ -126,8 +133,8 @@ pub(crate) fn stamp_at(path: &Path) -> u64 {
     path.metadata().as_ref().map_or(MISSING, stamp)
 }
 
-fn append(state: &Path, part: RunPart, line: SnapshotLine) -> Result<(), FileError> {
-    let path = path_of(state, part.run);
+fn append(state_dir: &Path, part: RunPart, line: SnapshotLine) -> Result<(), FileError> {
+    let path = path_of(state_dir, part.run);
     lines::append(
         &lines::open_for_append(&path)?,
         &path,
@@ -135,6 +142,9 @@ fn append(state: &Path, part: RunPart, line: SnapshotLine) -> Result<(), FileErr
     )
 }
 
-fn path_of(state: &Path, run: u64) -> PathBuf {
-    state.join(RECORDS).join("snapshots").join(run.to_string())
+fn path_of(state_dir: &Path, run: u64) -> PathBuf {
+    state_dir
+        .join(RECORDS_DIR)
+        .join("snapshots")
+        .join(run.to_string())
 }

@@ -66,7 +66,10 @@ impl StreamWriter {
         if bytes.is_empty() {
             return Ok(None);
         }
-        let (kind, segment_bytes_max) = (usize::from(!has_succeeded), self.bytes_max / SEGMENTS);
+        let (kind, segment_bytes_max) = (
+            usize::from(!has_succeeded),
+            self.bytes_max / FULL_SEGMENTS_MAX,
+        );
         // Take the segment out while writing, so that it is not reused after an error leaves its
         // length unknown.
         let current = self.segments[kind]
@@ -118,7 +121,7 @@ impl StreamWriter {
         segments.sort();
         let mut total: u64 = segments.iter().map(|(.., bytes)| bytes).sum();
         for (_, name, bytes) in segments {
-            if total + 2 * self.bytes_max / SEGMENTS <= self.bytes_max {
+            if total + 2 * self.bytes_max / FULL_SEGMENTS_MAX <= self.bytes_max {
                 break;
             }
             // Ignore errors, because another command may be removing it too.
@@ -149,7 +152,7 @@ pub const STREAM_BYTES_MAX: u64 = 64 << 10;
 /// Maximum total size of all stored streams.
 pub const STREAMS_BYTES_MAX: u64 = 256 << 20;
 /// The number of full segments that fit in `STREAMS_BYTES_MAX`.
-const SEGMENTS: u64 = 64;
+const FULL_SEGMENTS_MAX: u64 = 64;
 /// The minimum size charged for a segment, which bounds the number of segments.
 const SEGMENT_BYTES_MIN: u64 = 32 << 10;
 /// The file name suffixes of segments for successful and for unsuccessful tasks.

@@ -33,7 +33,7 @@ use crate::describe::ensemble::EnsembleSpec;
 use crate::describe::sandbox_path::local_path;
 use crate::receive::result_places::{FileTime, file_system_time};
 use crate::records::last_submit::LastSubmit;
-use crate::records::run_record::{RECORDS, text_of};
+use crate::records::run_record::{RECORDS_DIR, text_of};
 use crate::records::{dirs, legacy, lines};
 use crate::{Client, FileError, TaskRange};
 
@@ -160,7 +160,7 @@ pub struct SubmitRecorder {
     file: File,
     started_at: Option<FileTime>,
     description: Arc<SubmitDescription>,
-    first: Option<TaskId>,
+    first_task: Option<TaskId>,
 }
 
 impl SubmitRecorder {
@@ -188,7 +188,7 @@ impl SubmitRecorder {
             path,
             file,
             description: Arc::default(),
-            first: None,
+            first_task: None,
         })
     }
 
@@ -196,7 +196,7 @@ impl SubmitRecorder {
     /// recorded as a separate submit.
     pub fn describe(&mut self, description: SubmitDescription) {
         if *self.description != description {
-            (self.description, self.first) = (Arc::new(description), None);
+            (self.description, self.first_task) = (Arc::new(description), None);
         }
     }
 
@@ -219,18 +219,18 @@ impl SubmitRecorder {
         range: TaskRange,
         output_dir: impl Fn(TaskId) -> Option<PathBuf>,
     ) -> Result<(), FileError> {
-        let submit = *self.first.get_or_insert(range.0);
-        let mut parts: Vec<SubmitRange> = Vec::new();
+        let submit = *self.first_task.get_or_insert(range.0);
+        let mut ranges: Vec<SubmitRange> = Vec::new();
         for issued in client.identify_range(range) {
             for task in tasks_of(issued.range()) {
                 let output_dir = output_dir(task)
                     .and_then(|dir| path::absolute(Path::new(".").join(dir)).ok())
                     .map(text_of);
-                match parts.last_mut() {
+                match ranges.last_mut() {
                     Some(part) if task > issued.range().0 && part.output_dir == output_dir => {
                         part.range.1 = task
                     }
-                    Some(_) | None => parts.push(SubmitRange {
+                    Some(_) | None => ranges.push(SubmitRange {
                         incarnation: issued.incarnation,
                         range: (task, task),
                         submit,
@@ -244,7 +244,7 @@ impl SubmitRecorder {
         lines::append(
             &self.file,
             &self.path,
-            &Vec::from_iter(parts.into_iter().map(IndexEntry::Part)),
+            &Vec::from_iter(ranges.into_iter().map(IndexEntry::Part)),
         )
     }
 }
@@ -263,7 +263,7 @@ pub struct SubmittedTasks {
     /// The time at which each name of the master was last used.
     names: BTreeMap<String, FileTime>,
     /// The submitted task ranges, keyed by incarnation and first task.
-    parts: BTreeMap<(Incarnation, TaskId), SubmitRange>,
+    submit_ranges: BTreeMap<(Incarnation, TaskId), SubmitRange>,
     /// The tasks whose outcome or loss the user has been told.
     reported: BTreeMap<Incarnation, TaskSet>,
     /// The run that each task range belongs to, keyed by incarnation and first task.
@@ -384,7 +384,7 @@ impl SubmittedTasks {
             if !is_submitting
                 || tasks
                     .iter()
-                    .all(|task| self.part_of(client, *task).is_some())
+                    .all(|task| self.range_containing(client, *task).is_some())
             {
                 return Ok(());
             }
@@ -394,7 +394,7 @@ impl SubmittedTasks {
 
     /// Returns the output directory of a task whose master does not keep it.
     pub fn output_dir(&self, client: &Client, task: TaskId) -> Option<PathBuf> {
-        self.part_of(client, task)?
+        self.range_containing(client, task)?
             .output_dir
             .as_deref()
             .map(local_path)
@@ -463,8 +463,8 @@ impl SubmittedTasks {
         client: &Client,
         task: TaskId,
     ) -> Option<(TaskId, &SubmitDescription)> {
-        let part = self.part_of(client, task)?;
-        Some((part.submit, &part.description))
+        let submitted = self.range_containing(client, task)?;
+        Some((submitted.submit, &submitted.description))
     }
 
     /// Returns a sample of `tasks` with at least one task from each recorded run that they belong
@@ -479,13 +479,13 @@ impl SubmittedTasks {
 
     /// Returns when a task's submit began, by the local file system's clock.
     pub fn submit_time(&self, client: &Client, task: TaskId) -> Option<FileTime> {
-        self.part_of(client, task)?.at
+        self.range_containing(client, task)?.at
     }
 
     /// Returns the tasks in a range that the master has lost, unless the loss has been reported.
-    fn unreported_losses(&self, part: &SubmitRange, numbering: &Numbering) -> Vec<TaskRange> {
-        let lost = part.lost(numbering);
-        match self.reported.get(&part.incarnation) {
+    fn unreported_losses(&self, submitted: &SubmitRange, numbering: &Numbering) -> Vec<TaskRange> {
+        let lost = submitted.lost(numbering);
+        match self.reported.get(&submitted.incarnation) {
             Some(reported) => lost
                 .iter()
                 .flat_map(|range| reported.absent_in(*range))
@@ -494,10 +494,13 @@ impl SubmittedTasks {
         }
     }
 
-    fn part_of(&self, client: &Client, task: TaskId) -> Option<&SubmitRange> {
+    fn range_containing(&self, client: &Client, task: TaskId) -> Option<&SubmitRange> {
         let incarnation = client.identify(task)?.incarnation;
-        let (_, part) = self.parts.range(..=(incarnation, task)).next_back()?;
-        (part.incarnation == incarnation && task <= part.range.1).then_some(part)
+        let (_, submitted) = self
+            .submit_ranges
+            .range(..=(incarnation, task))
+            .next_back()?;
+        (submitted.incarnation == incarnation && task <= submitted.range.1).then_some(submitted)
     }
 
     /// Returns whether a `SubmitRecorder` has the index locked.
@@ -507,7 +510,7 @@ impl SubmittedTasks {
     }
 
     fn append_reported(&self, incarnation: Incarnation, ranges: Vec<TaskRange>) {
-        if !ranges.is_empty() && !self.parts.is_empty() {
+        if !ranges.is_empty() && !self.submit_ranges.is_empty() {
             // Ignore errors. At worst, a loss of these tasks is reported again.
             append_to_index(self.master, &[IndexEntry::Reported(incarnation, ranges)]).ok();
         }
@@ -536,9 +539,10 @@ impl SubmittedTasks {
             }
             IndexEntry::Waited(exit, is_complete) => self.last_wait = Some((exit, is_complete)),
             IndexEntry::Retried(tasks) => self.retried.extend(tasks),
-            IndexEntry::Part(part) => {
-                drop(self.parts.insert((part.incarnation, part.range.0), part))
-            }
+            IndexEntry::Part(part) => drop(
+                self.submit_ranges
+                    .insert((part.incarnation, part.range.0), part),
+            ),
             IndexEntry::Reported(incarnation, ranges) => {
                 self.reported.entry(incarnation).or_default().extend(ranges)
             }
@@ -564,11 +568,11 @@ fn still_at_master(client: &Client, tasks: &[TaskIdentity]) -> impl Iterator<Ite
 impl SubmitRange {
     /// Returns the tasks in this range that the master does not have.
     fn lost(&self, numbering: &Numbering) -> Vec<TaskRange> {
-        TaskSet::from_iter(self.kept(numbering)).absent_in(self.range)
+        TaskSet::from_iter(self.surviving(numbering)).absent_in(self.range)
     }
 
     /// Returns the tasks in this range that the master still has.
-    fn kept(&self, numbering: &Numbering) -> impl Iterator<Item = TaskRange> {
+    fn surviving(&self, numbering: &Numbering) -> impl Iterator<Item = TaskRange> {
         let issued = numbering.issued_in(self.range);
         let same_incarnation = issued.filter(|issued| issued.incarnation == self.incarnation);
         same_incarnation.map(|issued| issued.range())
@@ -619,7 +623,7 @@ pub(super) fn append_to_index(
 }
 
 fn index_dir() -> Result<PathBuf, CommandError> {
-    Ok(dirs::state()?.join(RECORDS).join("masters"))
+    Ok(dirs::state()?.join(RECORDS_DIR).join("masters"))
 }
 
 fn path_of(master: MasterId) -> Result<PathBuf, CommandError> {

@@ -48,12 +48,13 @@ impl Superseded {
             let retry_outcome = entry
                 .run
                 .last_end(entry.number)
-                .filter(|end| end.task > task);
+                .filter(|outcome| outcome.task > task);
             // Check for a successful retry only for `muster run`, whose record always names a job
             // log. For `muster submit`, the master tracks retries itself.
-            let is_finished = !entry.run.start.job_log.is_empty()
-                && retry_outcome.is_some_and(|end| end.failure.is_none());
-            if is_finished || later_results.has_replaced(entry) || entry.has_edited_output() {
+            let has_retry_succeeded = !entry.run.start.job_log.is_empty()
+                && retry_outcome.is_some_and(|outcome| outcome.failure.is_none());
+            if has_retry_succeeded || later_results.has_replaced(entry) || entry.has_edited_output()
+            {
                 superseded.replaced.insert(task);
             } else if retry_outcome.is_some() {
                 superseded.repeated.insert(task);
@@ -86,8 +87,8 @@ pub fn find_resumed(
     for directory in records.origins(client, tasks)? {
         let earlier = EarlierRuns::read(records.state(), &directory)?;
         let is_resumed = |entry: TaskInRun<'_>| {
-            let open = earlier.tasks.get(&entry.planned?.identity)?.open.as_ref()?;
-            let later_run = &earlier.runs[open.run];
+            let unfinished = earlier.tasks.get(&entry.planned?.identity)?.open.as_ref()?;
+            let later_run = &earlier.runs[unfinished.run];
             // A run with its own local master has no running tasks once its command has exited.
             let may_be_running = later_run.is_running || !later_run.start.master.is_empty();
             Some(
@@ -111,9 +112,9 @@ pub fn find_resumed(
 struct LaterResults {
     /// The number of the last run in which each task succeeded. The key is the digest of the run's
     /// directory and the task's *identity*, a digest that matches the task across runs.
-    identities: HashMap<(u64, u64), u64>,
+    last_run_by_task: HashMap<(u64, u64), u64>,
     /// The number of the last run in which a successful task has written each file.
-    files: HashMap<PathBuf, u64>,
+    last_run_by_file: HashMap<PathBuf, u64>,
     /// The runs with at least one success, by run number.
     runs: BTreeMap<u64, RunStart>,
 }
@@ -126,10 +127,10 @@ impl LaterResults {
     ) -> Result<LaterResults, CommandError> {
         let (index, mut searched) = (RunIndex::open(records.state()), BTreeSet::new());
         // Start below `u64::MAX`, so that adding 1 cannot overflow if no task is found.
-        let (mut runs, mut oldest) = (BTreeSet::new(), u64::MAX - 1);
+        let (mut runs, mut oldest_run) = (BTreeSet::new(), u64::MAX - 1);
         for task in tasks.ranges().flat_map(tasks_of) {
             if let Some(entry) = records.find(client, task)? {
-                oldest = oldest.min(entry.run.number);
+                oldest_run = oldest_run.min(entry.run.number);
                 let (run_dir, outputs) = (entry.run.start.locate(""), outputs_of(entry));
                 for directory in outputs
                     .iter()
@@ -140,7 +141,7 @@ impl LaterResults {
                 }
             }
         }
-        let runs = runs.split_off(&(oldest + 1));
+        let runs = runs.split_off(&(oldest_run + 1));
         // Also ask the master which tasks succeeded. An in-place task writes its results directly
         // to disk, so they can exist before any command has recorded the outcome.
         let submitted = records.submitted.last_tasks(client, &runs);
@@ -157,8 +158,12 @@ impl LaterResults {
             let Some(run) = RecordedRun::read(records.state(), number)? else {
                 continue;
             };
-            for end in run.ended.values().filter(|end| end.failure.is_none()) {
-                results.add(&run, end.identity, written_files(&run.start, end));
+            for outcome in run
+                .ended
+                .values()
+                .filter(|outcome| outcome.failure.is_none())
+            {
+                results.add(&run, outcome.identity, written_files(&run.start, outcome));
             }
             for ((_, row), (task, _)) in submitted.range((number, 0)..(number + 1, 0)) {
                 if run.start.is_in_place
@@ -177,9 +182,10 @@ impl LaterResults {
     }
 
     fn add(&mut self, run: &RecordedRun, identity: u64, files: impl Iterator<Item = PathBuf>) {
-        self.identities
+        self.last_run_by_task
             .insert((run.start.directory_digest(), identity), run.number);
-        self.files.extend(files.map(|path| (path, run.number)));
+        self.last_run_by_file
+            .extend(files.map(|path| (path, run.number)));
         self.runs
             .entry(run.number)
             .or_insert_with(|| run.start.clone());
@@ -190,11 +196,11 @@ impl LaterResults {
         let directory = task.run.start.directory_digest();
         let same_task = task
             .planned
-            .and_then(|planned| self.identities.get(&(directory, planned.identity)));
+            .and_then(|planned| self.last_run_by_task.get(&(directory, planned.identity)));
         let outputs = outputs_of(task);
         outputs
             .iter()
-            .filter_map(|path| self.files.get(path))
+            .filter_map(|path| self.last_run_by_file.get(path))
             .chain(same_task)
             .any(|run| *run > task.run.number)
     }
@@ -208,8 +214,8 @@ impl LaterResults {
             .end
             .filter(|_| !start.is_in_place)
             .into_iter()
-            .flat_map(|end| written_files(start, end));
-        let mut writers = returned.filter_map(|path| self.files.get(&path));
+            .flat_map(|outcome| written_files(start, outcome));
+        let mut writers = returned.filter_map(|path| self.last_run_by_file.get(&path));
         if writers.any(|run| *run > task.run.number && self.runs[run].command != start.command) {
             return true;
         }
@@ -234,13 +240,13 @@ impl LaterResults {
 fn outputs_of(task: TaskInRun<'_>) -> Vec<PathBuf> {
     let start = &task.run.start;
     match (task.planned, task.end) {
-        (Some(planned), Some(end))
+        (Some(planned), Some(outcome))
             if start.is_in_place
                 && planned.outputs.iter().any(|name| {
                     muster_executor::glob::is_pattern(name) || start.locate(name).is_dir()
                 }) =>
         {
-            written_files(start, end)
+            written_files(start, outcome)
                 .chain(declared_files(start, planned))
                 .collect()
         }
@@ -260,12 +266,17 @@ fn declared_files(start: &RunStart, planned: &PlannedTask) -> impl Iterator<Item
 }
 
 /// Returns the files that a task has written. Directories are left out, because tasks share them.
-fn written_files(start: &RunStart, end: &TaskEntry) -> impl Iterator<Item = PathBuf> {
-    let touched = end
+fn written_files(start: &RunStart, outcome: &TaskEntry) -> impl Iterator<Item = PathBuf> {
+    let touched = outcome
         .touched
         .iter()
         .map(|file| (&file.path, file.fingerprint));
-    let files = touched.chain(end.delivered.iter().map(|(path, digest)| (path, *digest)));
+    let files = touched.chain(
+        outcome
+            .delivered
+            .iter()
+            .map(|(path, digest)| (path, *digest)),
+    );
     files
         .filter(|(_, digest)| *digest != UNCOMPARED)
         .map(|(path, _)| start.locate(path))

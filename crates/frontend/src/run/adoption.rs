@@ -25,9 +25,9 @@ use crate::records::submitted_tasks::RunPart;
 #[derive(Debug, Default)]
 pub(super) struct Adoption {
     /// The tasks at the master to adopt.
-    pub open: Vec<AdoptedTask>,
-    /// The tasks in `open` that were submitted with a different `--jobs`.
-    pub with_other_limit: TaskSet,
+    pub to_adopt: Vec<AdoptedTask>,
+    /// The tasks in `to_adopt` that were submitted with a different `--jobs`.
+    pub with_other_jobs_limit: TaskSet,
     /// The tasks that later submits depend on.
     pub with_dependents: TaskSet,
     /// The tasks at the master whose results are no longer wanted.
@@ -35,17 +35,17 @@ pub(super) struct Adoption {
     /// The failed and cancelled tasks that will run again and whose results were not collected.
     pub unsuccessful: TaskSet,
     /// The number and id of each task that has finished at this master and is not run again.
-    pub kept_tasks: Vec<(u64, TaskId)>,
+    pub finished_tasks: Vec<(u64, TaskId)>,
     /// The run number and record entries of each task that is not run again. Needed by
     /// `muster.map`, which returns the results of these tasks too.
-    pub kept_ends: BTreeMap<u64, (u64, PlannedTask, TaskEntry)>,
+    pub finished_entries: BTreeMap<u64, (u64, PlannedTask, TaskEntry)>,
     /// Tasks of an earlier local run whose results may still be on this host. Each value is that
     /// run and the task's number in that run.
     pub recoverable: BTreeMap<u64, (RunPart, u64)>,
     /// The outputs of recoverable tasks that could not be written to their destinations.
-    pub unplaced: BTreeMap<u64, KeptOutputs>,
+    pub unwritten_outputs: BTreeMap<u64, KeptOutputs>,
     /// The results that killed runs left on this host.
-    pub left: UndeliveredResults,
+    pub killed_run_results: UndeliveredResults,
 }
 
 /// An earlier task that is reused instead of a planned task.
@@ -93,12 +93,12 @@ impl RunPlan {
     /// # Errors
     /// Fails if the master cannot be reached.
     pub async fn count_earlier_failures(&self, client: &Client) -> Result<u64, CommandError> {
-        if self.adoption.open.is_empty() {
+        if self.adoption.to_adopt.is_empty() {
             return Ok(0);
         }
         let tasks = TaskSet::from_iter(
             self.adoption
-                .open
+                .to_adopt
                 .iter()
                 .map(|adopted_task| (adopted_task.task, adopted_task.task)),
         );
@@ -131,16 +131,16 @@ pub(super) async fn adopt(
     client.discard(&adoption.unsuccessful).await?;
     if client.supports_updates() {
         update_options(client, plan, observer).await?;
-    } else if !adoption.with_other_limit.is_empty() {
+    } else if !adoption.with_other_jobs_limit.is_empty() {
         apply_limit(client, adoption, observer).await?;
     }
     let mut adopted = recover(client, plan).await?;
-    adopted.tasks.append(&mut plan.adoption.open);
+    adopted.tasks.append(&mut plan.adoption.to_adopt);
     let rows = Vec::from_iter(
         adopted
             .tasks
             .iter()
-            .filter_map(|adopted_task| plan.ensemble.place_of(adopted_task.number)),
+            .filter_map(|adopted_task| plan.ensemble.position_of(adopted_task.number)),
     );
     if !rows.is_empty() {
         plan.ensemble_mut().mark_submitted(&rows);
@@ -160,24 +160,24 @@ async fn cancel_dependents(
         lists_followers: true,
         ..UpdateTasks::default()
     };
-    let followers = client.update(request).await?.unwrap_or_default().followers;
-    let followers = TaskSet::from_iter(
-        followers
+    let dependents = client.update(request).await?.unwrap_or_default().followers;
+    let dependents = TaskSet::from_iter(
+        dependents
             .into_iter()
             .flat_map(|range| replaced.absent_in(range)),
     );
-    let states = client.task_states(&followers).await?;
-    let users_tasks = Vec::from_iter(
+    let states = client.task_states(&dependents).await?;
+    let own_tasks = Vec::from_iter(
         states
             .iter()
             .filter(|entry| entry.is_own)
             .map(|entry| entry.range),
     );
-    if users_tasks.is_empty() {
+    if own_tasks.is_empty() {
         return Ok(());
     }
-    observer.observe(RunEvent::Warning(format!("{}: also cancelled, because --after-end or --on-done would now run too early; submit any --after-end step again", describe_tasks(&users_tasks))))?;
-    Ok(client.discard(&users_tasks.into_iter().collect()).await?)
+    observer.observe(RunEvent::Warning(format!("{}: also cancelled, because --after-end or --on-done would now run too early; submit any --after-end step again", describe_tasks(&own_tasks))))?;
+    Ok(client.discard(&own_tasks.into_iter().collect()).await?)
 }
 
 /// Asks the master to apply this command's options to the adopted tasks.
@@ -188,8 +188,8 @@ async fn update_options(
 ) -> Result<(), CommandError> {
     // Group the tasks by their options. A group has its first task's position and all task ids.
     let mut groups: BTreeMap<Vec<String>, (u64, TaskSet)> = BTreeMap::new();
-    for adopted_task in &plan.adoption.open {
-        if let Some(position) = plan.ensemble.place_of(adopted_task.number) {
+    for adopted_task in &plan.adoption.to_adopt {
+        if let Some(position) = plan.ensemble.position_of(adopted_task.number) {
             groups
                 .entry(plan.ensemble.request_words(position))
                 .or_insert((position, TaskSet::default()))
@@ -230,7 +230,7 @@ async fn apply_limit(
 ) -> Result<(), CommandError> {
     let without_dependents = Vec::from_iter(
         adoption
-            .with_other_limit
+            .with_other_jobs_limit
             .ranges()
             .flat_map(|range| adoption.with_dependents.absent_in(range)),
     );
@@ -240,7 +240,7 @@ async fn apply_limit(
     {
         client.cancel_waiting(ranges.to_vec()).await?;
     }
-    let states = client.task_states(&adoption.with_other_limit).await?;
+    let states = client.task_states(&adoption.with_other_jobs_limit).await?;
     let in_state = |state| {
         states
             .iter()
@@ -253,7 +253,7 @@ async fn apply_limit(
     );
     client.discard(&cancelled).await?;
     adoption
-        .open
+        .to_adopt
         .retain(|adopted_task| !cancelled.contains(adopted_task.task));
     if still_open.is_empty() {
         return Ok(());
@@ -268,24 +268,26 @@ async fn apply_limit(
 /// embedded master.
 async fn recover(client: &Client, plan: &mut RunPlan) -> Result<Adopted, CommandError> {
     let (adoption, mut adopted) = (&plan.adoption, Adopted::default());
-    let killed = BTreeSet::from_iter(
+    let killed_run_tasks = BTreeSet::from_iter(
         adoption
             .recoverable
             .keys()
-            .filter(|number| !adoption.unplaced.contains_key(number))
+            .filter(|number| !adoption.unwritten_outputs.contains_key(number))
             .copied(),
     );
-    let (mut results, mut files) =
-        adoption
-            .left
-            .match_tasks(&plan.ensemble, &plan.output_dir, &killed);
-    for (number, kept) in &adoption.unplaced {
+    let (mut results, mut files) = adoption.killed_run_results.match_tasks(
+        &plan.ensemble,
+        &plan.output_dir,
+        &killed_run_tasks,
+    );
+    for (number, unwritten) in &adoption.unwritten_outputs {
         let paths = Vec::from_iter(
-            kept.files
+            unwritten
+                .files
                 .iter()
                 .map(|(digest, path)| (*digest, local_path(path))),
         );
-        if let Ok(result) = tagged::read(&kept.result)
+        if let Ok(result) = tagged::read(&unwritten.result)
             && paths.iter().all(|(_, path)| path.is_file())
         {
             results.push((*number, result));
@@ -301,7 +303,7 @@ async fn recover(client: &Client, plan: &mut RunPlan) -> Result<Adopted, Command
             number,
             task: outcome.task,
             place: adoption.recoverable.get(&number).copied(),
-            was_printed: !killed.contains(&number),
+            was_printed: !killed_run_tasks.contains(&number),
         });
         adopted.recovered.push(outcome);
     }

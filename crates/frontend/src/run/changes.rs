@@ -32,7 +32,7 @@ use crate::records::run_record::{RunStart, TaskEntry, truncate_digest};
 /// The comparison for one resume.
 pub(super) struct Comparison<'a> {
     /// What to tell the user about the comparison, such as the files whose role is unclear.
-    pub kept: KeptTasks,
+    pub findings: KeptTasks,
     ensemble: &'a Ensemble,
     start: &'a RunStart,
     earlier: &'a EarlierRuns,
@@ -40,10 +40,10 @@ pub(super) struct Comparison<'a> {
     /// runs.
     planned_identities: HashSet<u64>,
     /// The earlier runs of this command or its tasks, as indices into `earlier.runs`.
-    pub runs: HashSet<usize>,
+    pub related_runs: HashSet<usize>,
     /// The earliest submit time among the tasks without a recorded outcome. These tasks may have
     /// written any file that is newer.
-    open_since: Option<FileTime>,
+    unfinished_since: Option<FileTime>,
     /// Reads the current fingerprints of the tasks' files.
     versions: TaskVersions,
     /// Checks the input digests in records of release 0.4.
@@ -82,27 +82,27 @@ impl<'a> Comparison<'a> {
     pub fn new(
         plan: &'a RunPlan,
         earlier: &'a EarlierRuns,
-        wanted: HashSet<u64>,
+        identities: HashSet<u64>,
     ) -> Comparison<'a> {
         let (ensemble, start, mut versions) =
             (&*plan.ensemble, &plan.start, TaskVersions::new(&plan.start));
-        let mut shared = if wanted.is_empty() {
+        let mut shared = if identities.is_empty() {
             FileSet::default()
         } else {
             versions.read(ensemble, None)
         };
         ensemble.add_site_digests(&mut shared);
-        let histories = || wanted.iter().map(|identity| &earlier.tasks[identity]);
+        let histories = || identities.iter().map(|identity| &earlier.tasks[identity]);
         let command_runs =
             (0..earlier.runs.len()).filter(|run| earlier.runs[*run].start.command == start.command);
         let starts = earlier.runs.iter().map(|run| &run.start).chain([start]);
         Comparison {
-            kept: KeptTasks::default(),
-            runs: histories()
+            findings: KeptTasks::default(),
+            related_runs: histories()
                 .flat_map(|task| task.runs.iter().copied())
                 .chain(command_runs)
                 .collect(),
-            open_since: histories()
+            unfinished_since: histories()
                 .filter_map(|task| Some(earlier.time_of(task.open.as_ref()?)))
                 .min(),
             own_files: starts
@@ -116,7 +116,7 @@ impl<'a> Comparison<'a> {
             ensemble,
             start,
             earlier,
-            planned_identities: wanted,
+            planned_identities: identities,
             versions,
         }
     }
@@ -126,14 +126,14 @@ impl<'a> Comparison<'a> {
     pub fn check_successful_task(
         &mut self,
         position: u64,
-        end: &TaskEntry,
+        outcome: &TaskEntry,
         submitted: &Submitted,
     ) -> (EarlierTask, Vec<String>) {
         let task = ComparedTask {
             at: position,
-            identity: end.identity,
+            identity: outcome.identity,
             submitted,
-            end: Some(end),
+            end: Some(outcome),
         };
         let (mut state, mut edited) = (EarlierTask::Succeeded, Vec::new());
         let is_log = |path: &str| {
@@ -141,30 +141,30 @@ impl<'a> Comparison<'a> {
                 && self.start.is_single
                 && !self.ensemble.has_output_named(path)
         };
-        for file in end.touched.iter().filter(|file| {
+        for file in outcome.touched.iter().filter(|file| {
             self.is_result(task, &file.path)
                 && !is_log(&file.path)
                 && !self.is_muster_file(&file.path)
         }) {
-            match self.classify_output(task, end, file) {
+            match self.classify_output(task, outcome, file) {
                 Some(EarlierTask::Succeeded) => {}
                 Some(other) => state = other,
                 None => edited.push(file.path.clone()),
             }
         }
-        let has_legacy_digest = end.is_converted && end.inputs_at.is_none();
+        let has_legacy_digest = outcome.is_converted && outcome.inputs_at.is_none();
         let changes = self.changes(task, has_legacy_digest);
         if state == EarlierTask::Succeeded
             && (has_legacy_digest
                 && !self
                     .old_versions
-                    .is_current(&self.versions, self.ensemble, position, end)
+                    .is_current(&self.versions, self.ensemble, position, outcome)
                 || changes
                     .iter()
                     .flat_map(|list| list.iter())
                     .find(|change| self.invalidates_task(task, change))
                     .inspect(|change| {
-                        self.kept
+                        self.findings
                             .changed_input
                             .get_or_insert_with(|| change.input.path.clone());
                     })
@@ -197,7 +197,7 @@ impl<'a> Comparison<'a> {
 
     /// Returns whether an unrelated later run has written one of an unfinished task's files. The
     /// task's result would not be allowed to overwrite that file.
-    pub fn is_overtaken(&self, submitted: &Submitted) -> bool {
+    pub fn has_later_writer(&self, submitted: &Submitted) -> bool {
         let planned = &submitted.planned;
         let outputs = planned.outputs.iter().map(|name| {
             self.start
@@ -214,7 +214,7 @@ impl<'a> Comparison<'a> {
         let is_unrelated = |write: &Write| {
             write.run > submitted.run
                 && write.fingerprint != UNCOMPARED
-                && !self.runs.contains(&write.run)
+                && !self.related_runs.contains(&write.run)
                 && !self.earlier.runs[write.run].start.depends_on(self.start)
         };
         outputs
@@ -227,7 +227,7 @@ impl<'a> Comparison<'a> {
     fn classify_output(
         &self,
         task: ComparedTask<'_>,
-        end: &TaskEntry,
+        outcome: &TaskEntry,
         file: &TouchedFile,
     ) -> Option<EarlierTask> {
         let (path, writes) = (
@@ -250,7 +250,7 @@ impl<'a> Comparison<'a> {
             Some(identity) => {
                 write.run == task.submitted.run || self.planned_identities.contains(&identity)
             }
-            None => self.runs.contains(&write.run),
+            None => self.related_runs.contains(&write.run),
         };
         // Find the recorded write that explains the file's current contents.
         let writer = if file.fingerprint == UNCOMPARED {
@@ -264,7 +264,7 @@ impl<'a> Comparison<'a> {
             && self.ensemble.has_outputs()
             && !self.ensemble.is_declared_output(&file.path);
         Some(match writer {
-            _ if is_damaged(self.start, end, &file.path) => EarlierTask::LostOutput,
+            _ if is_damaged(self.start, outcome, &file.path) => EarlierTask::LostOutput,
             _ if current == file.fingerprint => EarlierTask::Succeeded,
             _ if current == MISSING
                 && (is_undeclared_output
@@ -299,7 +299,7 @@ impl<'a> Comparison<'a> {
         let mut task_writes = writes.iter().filter(|write| {
             write
                 .identity
-                .map_or(self.runs.contains(&write.run), |identity| {
+                .map_or(self.related_runs.contains(&write.run), |identity| {
                     identity == task.identity
                 })
         });
@@ -326,22 +326,23 @@ impl<'a> Comparison<'a> {
             // An example is a generated configuration file.
             return task.end.is_some() && writes.iter().all(|write| write.run < task.submitted.run);
         }
-        let mut current = writes
+        let mut matching_writes = writes
             .iter()
             .filter(|write| [input.fingerprint, UNCOMPARED].contains(&write.fingerprint));
         let is_redirected = input.is_in_place && self.redirects(task.at, ">", path);
         if self.is_result(task, path)
             && (task.end.is_some() || input.is_in_place || !writes.is_empty())
             || is_redirected
-            || current
+            || matching_writes
                 .clone()
                 .any(|write| self.is_predecessor(task, write))
-            || task.end.is_some_and(|end| end.logs.contains(path))
+            || task.end.is_some_and(|outcome| outcome.logs.contains(path))
         {
             return false;
         }
-        let is_changed_by_command =
-            |write: &&Write| write.touch == Touch::Changed && self.runs.contains(&write.run);
+        let is_changed_by_command = |write: &&Write| {
+            write.touch == Touch::Changed && self.related_runs.contains(&write.run)
+        };
         // A declared input always causes a rerun. An undeclared file that changed during several
         // runs is probably a log, so it causes a warning instead of endless reruns.
         let runs_with_change = BTreeSet::from_iter(
@@ -364,13 +365,15 @@ impl<'a> Comparison<'a> {
         };
         // A task whose outcome was never recorded may have created this file.
         let may_be_unrecorded =
-            input.is_in_place && *may_be_created && self.open_since.is_some_and(is_recent);
+            input.is_in_place && *may_be_created && self.unfinished_since.is_some_and(is_recent);
         if may_be_unrecorded && (task.end.is_none() || self.ensemble.is_declared_output(path)) {
             return false;
         }
-        let is_unclear =
-            may_be_unrecorded || current.any(|write| is_changed_by_command(&write)) && !is_input;
-        self.kept.unclear.extend(is_unclear.then(|| path.clone()));
+        let is_unclear = may_be_unrecorded
+            || matching_writes.any(|write| is_changed_by_command(&write)) && !is_input;
+        self.findings
+            .unclear
+            .extend(is_unclear.then(|| path.clone()));
         !is_unclear
     }
 
@@ -385,7 +388,7 @@ impl<'a> Comparison<'a> {
                 && write.run < task.submitted.run
                 && (start.is_in_place || !writer.is_in_place);
         }
-        let is_awaited = |id| {
+        let is_dependency = |id| {
             start
                 .predecessors
                 .iter()
@@ -395,8 +398,8 @@ impl<'a> Comparison<'a> {
         // Exclude writers that had their own local master, because their task ids are unrelated.
         (writer.has_fingerprints, writer.master.is_empty()) != (true, true)
             && (start.is_in_place || !writer.is_in_place)
-            && write.tasks.iter().any(is_awaited)
-            && task.end.is_none_or(|end| write.tasks[0] < end.task)
+            && write.tasks.iter().any(is_dependency)
+            && task.end.is_none_or(|outcome| write.tasks[0] < outcome.task)
     }
 
     /// Returns whether the task's command redirects to `path` with `operator`, such as `>`.
@@ -439,7 +442,7 @@ impl<'a> Comparison<'a> {
 
     /// Returns whether a file in an input directory is an unedited result of a run that depends on
     /// this command.
-    fn is_result_of_later_step(&self, file: &InputState) -> bool {
+    fn is_dependents_result(&self, file: &InputState) -> bool {
         self.earlier.writes_to(&file.path).iter().any(|write| {
             self.earlier.runs[write.run].start.depends_on(self.start)
                 && (file.fingerprint == write.fingerprint
@@ -460,18 +463,16 @@ impl<'a> Comparison<'a> {
 
     fn is_written_by_command(&self, path: &str) -> bool {
         self.is_muster_file(path)
-            || self
-                .earlier
-                .writes_to(path)
-                .iter()
-                .any(|write| write.touch == Touch::Written && self.runs.contains(&write.run))
+            || self.earlier.writes_to(path).iter().any(|write| {
+                write.touch == Touch::Written && self.related_runs.contains(&write.run)
+            })
     }
 
     /// Returns two lists: the changed shared inputs, and the changed inputs of this task alone.
     ///
-    /// `has_old_digest` is set for a record of release 0.4, which has one digest for all inputs.
+    /// `has_legacy_digest` is set for a record of release 0.4, which has one digest for all inputs.
     /// The caller checks that digest, so only the files that it omits need to be found here.
-    fn changes(&mut self, task: ComparedTask<'_>, has_old_digest: bool) -> [Rc<[Change]>; 2] {
+    fn changes(&mut self, task: ComparedTask<'_>, has_legacy_digest: bool) -> [Rc<[Change]>; 2] {
         let (run, planned) = (
             &self.earlier.runs[task.submitted.run],
             &task.submitted.planned,
@@ -481,13 +482,13 @@ impl<'a> Comparison<'a> {
         // Records of release 0.4 have no fingerprints, so fall back to comparing timestamps.
         let since = task
             .end
-            .and_then(|end| end.inputs_at.or(end.read_at))
+            .and_then(|outcome| outcome.inputs_at.or(outcome.read_at))
             .unwrap_or(self.earlier.time_of(task.submitted));
         let is_newer = |input: &InputState, is_in_directory: bool| {
             let metadata = run.start.locate(&input.path).metadata();
             metadata.is_ok_and(|metadata| {
-                if input.is_in_place || has_old_digest {
-                    (is_in_directory || input.is_declared || !has_old_digest)
+                if input.is_in_place || has_legacy_digest {
+                    (is_in_directory || input.is_declared || !has_legacy_digest)
                         && run.ended_ms > 0
                         && is_after((metadata.mtime(), metadata.mtime_nsec()), run.ended_ms)
                 } else {
@@ -542,16 +543,16 @@ impl<'a> Comparison<'a> {
             let old_fingerprint = recorded
                 .and_then(|recorded| recorded.inputs.get(name))
                 .map_or(MISSING, |old_fingerprint| old_fingerprint.fingerprint);
-            let is_listed = self.versions.directories.contains_key(&input.fingerprint)
+            let is_listed_dir = self.versions.directories.contains_key(&input.fingerprint)
                 || input.fingerprint == MISSING
                     && self.earlier.directories.contains_key(&old_fingerprint);
             if [old_fingerprint, input.fingerprint].contains(&UNCOMPARED)
                 && self.start.locate(&input.path).is_dir()
             {
-                self.kept.too_large.extend(
+                self.findings.too_large.extend(
                     (!self.ensemble.has_output_named(&input.path)).then(|| input.path.clone()),
                 );
-            } else if old_fingerprint != input.fingerprint && is_listed {
+            } else if old_fingerprint != input.fingerprint && is_listed_dir {
                 let directory_changes = self.compare_directory(input, old_fingerprint);
                 changes.extend(
                     directory_changes
@@ -612,7 +613,7 @@ impl<'a> Comparison<'a> {
         });
         let changes: Rc<[_]> = changes
             .filter(|change| {
-                self.may_invalidate(change) && !self.is_result_of_later_step(&change.input)
+                self.may_invalidate(change) && !self.is_dependents_result(&change.input)
             })
             .filter(|change| !self.is_renamed_result(&change.input.path))
             .collect();
@@ -624,12 +625,12 @@ impl<'a> Comparison<'a> {
 /// Returns whether a delivered file looks damaged by a power failure. There are three signs: the
 /// file is empty, has shrunk without an edit, or now ends in zeros. Only the last case requires
 /// reading the whole file.
-fn is_damaged(start: &RunStart, end: &TaskEntry, path: &str) -> bool {
+fn is_damaged(start: &RunStart, outcome: &TaskEntry, path: &str) -> bool {
     let check = || {
-        let ((_, digest), &bytes) = end
+        let ((_, digest), &bytes) = outcome
             .delivered
             .iter()
-            .zip(&end.delivered_bytes)
+            .zip(&outcome.delivered_bytes)
             .find(|((delivered_path, _), _)| delivered_path == path)?;
         let metadata = start
             .locate(path)
@@ -639,8 +640,10 @@ fn is_damaged(start: &RunStart, end: &TaskEntry, path: &str) -> bool {
         if metadata.len() != bytes {
             return Some(
                 metadata.len() == 0
-                    || !is_after((metadata.ctime(), metadata.ctime_nsec()), end.delivered_ms)
-                        && metadata.len() < bytes,
+                    || !is_after(
+                        (metadata.ctime(), metadata.ctime_nsec()),
+                        outcome.delivered_ms,
+                    ) && metadata.len() < bytes,
             );
         }
         let (file, mut tail) = (

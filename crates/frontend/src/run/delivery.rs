@@ -111,14 +111,14 @@ impl<'a> Delivery<'a> {
         if let Some(warning) = client.take_restore_warning() {
             observer.observe(RunEvent::Diverged(warning))?;
         }
-        let (mut acknowledged, mut unwritten_tasks) = (Vec::new(), Vec::new());
+        let (mut acknowledged, mut unplaced_tasks) = (Vec::new(), Vec::new());
         for (outcome, streams) in outcomes.iter().zip(streams) {
             let id = outcome.task;
-            let (route, kept) = (&routes[&id], unplaced.remove(&id));
+            let (route, saved) = (&routes[&id], unplaced.remove(&id));
             let task = DeliveredTask {
                 outcome,
                 output_dir: &route.dir,
-                is_placed: kept.is_none(),
+                is_placed: saved.is_none(),
                 was_printed: submitter
                     .as_ref()
                     .and_then(|submitter| submitter.adopted.get(&id))
@@ -129,19 +129,19 @@ impl<'a> Delivery<'a> {
                         position: submitter.rows.row(id)?,
                     })
                 }),
-                listed: master_records.get(&id),
+                master_record: master_records.get(&id),
                 submit: None,
             };
             let files = self.take_files(&task, &mut recorder)?;
             // If outputs are unplaced, leave the result at a shared master for a later command.
             if self.policy.master_use == MasterUse::Shared && self.unplaced.tasks.contains(id) {
-                unwritten_tasks.extend(client.identify(id));
+                unplaced_tasks.extend(client.identify(id));
             } else {
                 acknowledged.push(id);
                 let unstored = super::unstored::kept_outputs(outcome);
-                unwritten_tasks.extend(unstored.as_ref().and(client.identify(id)));
-                let kept = kept.flatten().filter(|_| outcome.is_done()).or(unstored);
-                recorder.add(route.place, &task, &streams, files, kept);
+                unplaced_tasks.extend(unstored.as_ref().and(client.identify(id)));
+                let saved = saved.flatten().filter(|_| outcome.is_done()).or(unstored);
+                recorder.add(route.place, &task, &streams, files, saved);
             }
             let submit = task
                 .row
@@ -155,8 +155,8 @@ impl<'a> Delivery<'a> {
             self.received.insert(id);
         }
         observer.observe(RunEvent::Flush)?;
-        if !unwritten_tasks.is_empty() {
-            recorder.records.submitted.note_unplaced(unwritten_tasks);
+        if !unplaced_tasks.is_empty() {
+            recorder.records.submitted.note_unplaced(unplaced_tasks);
         }
         for warning in join_blocking(spawn_blocking(move || recorder.write())).await {
             observer.observe(RunEvent::Warning(warning))?;

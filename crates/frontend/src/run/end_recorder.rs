@@ -63,14 +63,14 @@ impl EndRecorder {
     /// Queues a task's outcome and stores its stdout and stderr.
     ///
     /// `place` is the task's run and its number in that run; without `place`, nothing is recorded.
-    /// `kept` has the outputs that could not be written to their destinations.
+    /// `unwritten` has the outputs that could not be written to their destinations.
     pub fn add(
         &mut self,
         place: Option<(RunPart, u64)>,
         task: &DeliveredTask<'_>,
         streams: &TaskStreams,
         files: Vec<PlacedFile>,
-        kept: Option<KeptOutputs>,
+        unwritten: Option<KeptOutputs>,
     ) {
         let (Some((run, number)), outcome) = (place, task.outcome) else {
             return;
@@ -80,7 +80,7 @@ impl EndRecorder {
             number,
             read_at: run.read_at,
             command: task
-                .listed
+                .master_record
                 .map(|record| quote_line(&record.command))
                 .unwrap_or_default(),
             failure: (!outcome.is_done())
@@ -91,7 +91,7 @@ impl EndRecorder {
             task: outcome.task,
             delivered_ms: wall_ms(),
             ended_ms: wall_ms(),
-            kept: kept.map(Box::new),
+            kept: unwritten.map(Box::new),
             ..TaskEntry::default()
         };
         match self
@@ -188,8 +188,8 @@ impl EndRecorder {
     fn write_run(&mut self, part: RunPart, outcomes: Vec<PendingOutcome>) -> Result<(), FileError> {
         let mut last_ms = outcomes
             .iter()
-            .filter(|end| end.has_started)
-            .map(|end| end.entry.ended_ms)
+            .filter(|outcome| outcome.has_started)
+            .map(|outcome| outcome.entry.ended_ms)
             .max();
         let last_end = self.last_end_times.entry(part).or_default();
         *last_end = last_ms.unwrap_or(0).max(*last_end);

@@ -35,7 +35,7 @@ pub enum RunEvent<'a> {
     /// the error.
     Unreadable(&'a Ensemble, &'a [(u64, String)]),
     /// Another command has collected the result of the task at this position.
-    Taken(u64),
+    CollectedElsewhere(u64),
     /// A task has ended, and its outputs are written.
     Ended(&'a DeliveredTask<'a>, TaskStreams),
     /// The ended tasks are about to be recorded and will not be delivered again, so the observer
@@ -57,7 +57,7 @@ pub struct DeliveredTask<'a> {
     pub row: Option<EnsembleTask<'a>>,
     /// The master's record of the task. Never fetched if `row` is set. Otherwise it is fetched when
     /// needed, for example for a failed task or with `RunPolicy::lists_successes`.
-    pub listed: Option<&'a TaskRecord>,
+    pub master_record: Option<&'a TaskRecord>,
     /// The first task and the description of the submit, if this computer submitted the task.
     pub submit: Option<(TaskId, &'a SubmitDescription)>,
 }
@@ -76,7 +76,7 @@ impl DeliveredTask<'_> {
                 position: at,
             }) => ensemble.command_of(*at),
             None => self
-                .listed
+                .master_record
                 .map(TaskRecord::shown_command)
                 .unwrap_or_default(),
         }
@@ -97,7 +97,7 @@ impl TaskFacts for DeliveredTask<'_> {
     }
 
     fn program(&self) -> String {
-        self.listed
+        self.master_record
             .and_then(|record| record.command.first().cloned())
             .unwrap_or_default()
     }

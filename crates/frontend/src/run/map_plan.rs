@@ -84,7 +84,7 @@ impl MapCall {
         // Do not recover results left on this host, because a queue can receive results only from
         // its master.
         plan.adoption.recoverable.clear();
-        plan.adoption.unplaced.clear();
+        plan.adoption.unwritten_outputs.clear();
         let adopted = adoption::adopt(client, &mut plan, &mut warnings)
             .await?
             .tasks;
@@ -92,7 +92,7 @@ impl MapCall {
             RecordedTasks::without_index(dirs::state()?),
             BTreeMap::new(),
         );
-        for (number, (run, planned, end)) in std::mem::take(&mut plan.adoption.kept_ends) {
+        for (number, (run, planned, end)) in std::mem::take(&mut plan.adoption.finished_entries) {
             earlier_rows.insert(
                 number,
                 EarlierRow {

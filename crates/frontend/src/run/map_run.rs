@@ -52,8 +52,8 @@ struct Writers {
     index: Option<SubmitRecorder>,
     /// The ids of the map's tasks, which `muster wait here` selects. For example, `(3, (50, 52))`
     /// means that tasks 3 to 5 of the map have the ids 50 to 52.
-    selection: Vec<(u64, TaskRange)>,
-    succeeded: u64,
+    task_ranges: Vec<(u64, TaskRange)>,
+    succeeded_count: u64,
 }
 
 /// The downloaded result of task `number` of a map.
@@ -98,7 +98,7 @@ impl MapRun {
         let reused_tasks = adopted
             .iter()
             .map(|adopted_task| (adopted_task.number, adopted_task.task))
-            .chain(plan.adoption.kept_tasks);
+            .chain(plan.adoption.finished_tasks);
         let selection = reused_tasks
             .map(|(number, task)| (number, (task, task)))
             .collect();
@@ -115,8 +115,8 @@ impl MapRun {
                 record,
                 outcome_recorder,
                 index: None,
-                selection,
-                succeeded: 0,
+                task_ranges: selection,
+                succeeded_count: 0,
             }),
             pid: std::process::id(),
         })
@@ -144,7 +144,7 @@ impl MapRun {
     pub(crate) fn output_dir_of(&self, number: u64) -> String {
         self.ensemble.fill(
             &self.output_dir,
-            self.ensemble.place_of(number).unwrap_or_default(),
+            self.ensemble.position_of(number).unwrap_or_default(),
         )
     }
 
@@ -156,7 +156,7 @@ impl MapRun {
     ) -> Result<(), CommandError> {
         let Writers {
             index: Some(index),
-            selection,
+            task_ranges: selection,
             ..
         } = &mut *self.lock()
         else {
@@ -192,7 +192,7 @@ impl MapRun {
             (UnplacedResults::default(), BTreeMap::new(), Vec::new());
         for result in results {
             let (id, outcome) = (result.outcome.task, result.outcome);
-            let kept = unplaced
+            let unwritten_outputs = unplaced
                 .keep(
                     client,
                     self.master_use(),
@@ -213,7 +213,7 @@ impl MapRun {
             }
             let row = self
                 .ensemble
-                .place_of(result.number)
+                .position_of(result.number)
                 .map(|position| EnsembleTask {
                     ensemble: &self.ensemble,
                     position,
@@ -221,10 +221,10 @@ impl MapRun {
             let task = DeliveredTask {
                 outcome,
                 output_dir: ".".as_ref(),
-                is_placed: kept.is_none(),
+                is_placed: unwritten_outputs.is_none(),
                 was_printed: false,
                 row,
-                listed: None,
+                master_record: None,
                 submit: None,
             };
             let place = self.adopted.get(&result.number).map_or(
@@ -232,13 +232,13 @@ impl MapRun {
                 |adopted_task| adopted_task.place,
             );
             let mut writers = self.lock();
-            writers.succeeded += u64::from(outcome.is_done() && kept.is_none());
+            writers.succeeded_count += u64::from(outcome.is_done() && unwritten_outputs.is_none());
             writers.outcome_recorder.add(
                 place,
                 &task,
                 result.streams,
                 result.files,
-                kept.flatten().filter(|_| outcome.is_done()),
+                unwritten_outputs.flatten().filter(|_| outcome.is_done()),
             );
         }
         if !left_at_master.is_empty() {
@@ -273,7 +273,7 @@ impl Drop for MapRun {
             return;
         }
         let writers = &mut *self.lock();
-        let exit = if writers.succeeded == self.ensemble.task_count() {
+        let exit = if writers.succeeded_count == self.ensemble.task_count() {
             ExitCode::Success
         } else {
             ExitCode::Failed

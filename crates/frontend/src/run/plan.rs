@@ -55,17 +55,17 @@ pub struct Repeat {
 }
 
 impl RunPlan {
-    /// Plans the tasks that `spec` describes. `spec.filled_texts` holds the output directory and,
+    /// Plans the tasks that `spec` describes. `spec.result_paths` holds the output directory and,
     /// optionally, the path pattern for stdout and stderr files.
     ///
     /// # Errors
     /// Fails if the description is invalid, or several tasks would write the same output.
     pub fn new(spec: &EnsembleSpec, mut start: RunStart) -> Result<RunPlan, CommandError> {
         let ensemble = Ensemble::new(spec)?;
-        let output_dir_text = spec.filled_texts.first().map_or(".", String::as_str);
+        let output_dir_text = spec.result_paths.first().map_or(".", String::as_str);
         let output_dir = ensemble.parse_placeholders(output_dir_text);
         ensemble.check_outputs(&output_dir)?;
-        if let Some(stream_path) = spec.filled_texts.get(1) {
+        if let Some(stream_path) = spec.result_paths.get(1) {
             // The pattern up to its first placeholder (`logs/` in `logs/{}`) counts as a path that
             // Muster itself writes.
             start.has_stream_files = true;
@@ -120,17 +120,18 @@ impl RunPlan {
     /// commands.
     pub fn find_undelivered_results(&mut self) {
         if !self.adoption.recoverable.is_empty() {
-            self.adoption.left = UndeliveredResults::find(&self.start.locate(&self.start.job_log));
+            self.adoption.killed_run_results =
+                UndeliveredResults::find(&self.start.locate(&self.start.job_log));
         }
     }
 
     /// For a dry run, removes the tasks that a master already has, and returns a description of
     /// them.
     pub fn leave_out_adopted(&mut self) -> Option<String> {
-        let adopted = std::mem::take(&mut self.adoption.open);
+        let adopted = std::mem::take(&mut self.adoption.to_adopt);
         let rows = adopted
             .iter()
-            .filter_map(|adopted| self.ensemble.place_of(adopted.number))
+            .filter_map(|adopted| self.ensemble.position_of(adopted.number))
             .collect();
         self.ensemble_mut().skip(rows);
         (!adopted.is_empty()).then(|| {
@@ -143,9 +144,9 @@ impl RunPlan {
     /// Returns the skipped tasks of a resume that has nothing to submit, in the form of a submit,
     /// so that `muster wait here` still finds them. Returns `None` if this master ran none of the
     /// skipped tasks.
-    pub fn kept_selection(&self) -> Option<LastSubmit> {
-        let kept = self.adoption.kept_tasks.iter();
-        let mut selection = Vec::from_iter(kept.map(|&(number, task)| (number, (task, task))));
+    pub fn skipped_tasks_as_submit(&self) -> Option<LastSubmit> {
+        let skipped = self.adoption.finished_tasks.iter();
+        let mut selection = Vec::from_iter(skipped.map(|&(number, task)| (number, (task, task))));
         let mut last = LastSubmit::of(&self.start, &self.start.master);
         last.select(&mut selection);
         (!selection.is_empty()).then_some(last)
@@ -189,11 +190,11 @@ impl RunPlan {
             let is_related =
                 record.start.command == self.start.command || record.start.depends_on(&self.start);
             if is_related && record.start.tasks <= RECORDED_FILES_MAX as u64 {
-                let outcomes = record.read_ends(&|end| !end.delivered.is_empty())?;
+                let outcomes = record.read_ended_tasks(&|outcome| !outcome.delivered.is_empty())?;
                 paths.extend(
                     outcomes
                         .into_iter()
-                        .flat_map(|end| end.delivered)
+                        .flat_map(|outcome| outcome.delivered)
                         .map(|(path, _)| path),
                 );
             }
@@ -203,7 +204,7 @@ impl RunPlan {
 
     /// Returns the number of planned tasks that no master has yet.
     pub fn new_task_count(&self) -> u64 {
-        self.ensemble.task_count() - self.adoption.open.len() as u64
+        self.ensemble.task_count() - self.adoption.to_adopt.len() as u64
     }
 }
 

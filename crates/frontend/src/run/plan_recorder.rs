@@ -26,7 +26,7 @@ pub(crate) struct PlanRecorder {
     writer: RecordWriter,
     part: RunPart,
     identities: TaskIdentities,
-    versions: TaskVersions,
+    fingerprinter: TaskVersions,
     output_dir: PlaceholderText,
     /// The files that all tasks share, until they are recorded.
     shared: Option<FileSet>,
@@ -37,7 +37,7 @@ pub(crate) struct PlanRecorder {
     /// variables may differ.
     originals: HashMap<u64, PlannedTask>,
     /// The position after the last recorded task.
-    pub(super) rows_end: u64,
+    pub(super) next_position: u64,
     /// The digests of the files that the last [`PlanRecorder::read`] has hashed.
     pub(crate) digests: crate::records::fingerprint::HashedFiles,
 }
@@ -62,7 +62,7 @@ impl PlanRecorder {
             writer: RecordWriter::reopen(&state, part.run)?,
             part,
             identities,
-            versions: TaskVersions::new(start),
+            fingerprinter: TaskVersions::new(start),
             output_dir,
             shared: None,
             recorded_directories: HashSet::new(),
@@ -70,33 +70,39 @@ impl PlanRecorder {
                 .flatten()
                 .map(|run| run.planned)
                 .unwrap_or_default(),
-            rows_end: 0,
+            next_position: 0,
             digests: HashMap::new(),
         })
     }
 
     /// Fingerprints the files that all tasks share.
     pub(super) fn read_shared(&mut self, ensemble: &Ensemble) {
-        self.shared = Some(self.versions.read(ensemble, None));
+        self.shared = Some(self.fingerprinter.read(ensemble, None));
     }
 
-    /// Fingerprints the per-task files of the tasks at positions `rows`.
-    pub(crate) fn read(&mut self, ensemble: &Ensemble, rows: Range<u64>) -> Vec<(u64, FileSet)> {
-        let rows = Vec::from_iter(rows);
+    /// Fingerprints the per-task files of the tasks at positions `positions`.
+    pub(crate) fn read(
+        &mut self,
+        ensemble: &Ensemble,
+        positions: Range<u64>,
+    ) -> Vec<(u64, FileSet)> {
+        let positions = Vec::from_iter(positions);
         self.digests.clear();
-        let sets = self.versions.read_rows(ensemble, &rows, &mut self.digests);
-        rows.into_iter().zip(sets).collect()
+        let sets = self
+            .fingerprinter
+            .read_rows(ensemble, &positions, &mut self.digests);
+        positions.into_iter().zip(sets).collect()
     }
 
-    /// Records the tasks in `rows`. Call this after their inputs in site storage have been looked
+    /// Records the tasks in `task_files`. Call this after their inputs in site storage have been looked
     /// up.
     pub(crate) fn write(
         &mut self,
         ensemble: &Ensemble,
-        rows: Vec<(u64, FileSet)>,
+        task_files: Vec<(u64, FileSet)>,
     ) -> Result<(), FileError> {
         let new_directories = self
-            .versions
+            .fingerprinter
             .directories
             .drain()
             .filter(|(fingerprint, _)| self.recorded_directories.insert(*fingerprint));
@@ -108,7 +114,7 @@ impl PlanRecorder {
             ensemble.add_site_digests(&mut shared);
             entries.push(RunEntry::Shared(read_at, shared));
         }
-        for (position, mut files) in rows {
+        for (position, mut files) in task_files {
             ensemble.add_site_digests(&mut files);
             let output_dir = Some(ensemble.fill(&self.output_dir, position))
                 .filter(|output_dir| output_dir != "." && ensemble.in_place().is_none());
@@ -128,18 +134,18 @@ impl PlanRecorder {
                     .is_none()
                     .then(|| options_of(ensemble, options, position)),
             }));
-            self.rows_end = position + 1;
+            self.next_position = position + 1;
         }
         self.writer.add(&entries)
     }
 
-    /// Records that the tasks at positions `rows` were not submitted after all.
+    /// Records that the tasks at positions `positions` were not submitted after all.
     pub(super) fn withdraw(
         &mut self,
         ensemble: &Ensemble,
-        rows: impl Iterator<Item = u64>,
+        positions: impl Iterator<Item = u64>,
     ) -> Result<(), FileError> {
-        let entries = Vec::from_iter(rows.map(|position| {
+        let entries = Vec::from_iter(positions.map(|position| {
             RunEntry::Withdrawn(self.identity(ensemble, ensemble.number_of(position)))
         }));
         self.writer.add(&entries)

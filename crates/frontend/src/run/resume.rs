@@ -22,7 +22,7 @@ use super::changes::Comparison;
 use super::final_scan::read_scanned_runs;
 use super::plan_recorder::{options_of, recorded_command};
 use super::stored_outputs::{CheckedOutputs, check_outputs};
-use super::unnamed_files::KeptParts;
+use super::unnamed_files::KeptCounts;
 use super::{KeptTasks, RunPlan, UnnamedChanges};
 use crate::describe::ensemble::TaskIdentities;
 use crate::receive::overlaps::find_overlapped;
@@ -39,14 +39,14 @@ pub struct LoggedEnds {
     pub ends: BTreeMap<u64, bool>,
     /// Whether the user gave the log explicitly. If so, the log decides which tasks have finished,
     /// even if the run records disagree.
-    pub is_named: bool,
+    pub is_explicit: bool,
 }
 
 /// What is known about the earlier runs of a plan's tasks.
 #[derive(Debug)]
 pub struct Resume {
     /// Which earlier outcomes are kept. `Resumed::Unchanged` stands for `--resume-changed`.
-    resumed: Resumed,
+    mode: Resumed,
     /// The recorded runs in the plan's directory.
     earlier: EarlierRuns,
     /// The identities of the planned tasks that have run before, keyed by position.
@@ -86,7 +86,7 @@ impl Resume {
         plan.start.is_resume = true;
         // Tasks with low numbers keep their identity when the user reorders the arguments, so try
         // all of them. A higher number is part of the identity, so try it only if it was recorded.
-        let movable = 1..=plan
+        let low_numbers = 1..=plan
             .ensemble
             .task_count()
             .min(TaskIdentities::REORDERABLE_TASKS_MAX);
@@ -95,14 +95,14 @@ impl Resume {
             .iter()
             .copied()
             .filter(|number| *number > TaskIdentities::REORDERABLE_TASKS_MAX);
-        for number in movable.chain(high_numbers) {
+        for number in low_numbers.chain(high_numbers) {
             if planned_identities.len() == earlier.tasks.len() {
                 break;
             }
             let identity = plan.identities.of(&plan.ensemble, number);
             let Some((position, task)) = plan
                 .ensemble
-                .place_of(number)
+                .position_of(number)
                 .zip(earlier.tasks.get(&identity))
             else {
                 continue;
@@ -123,7 +123,7 @@ impl Resume {
             planned_identities.insert(position, identity);
         }
         Ok(Resume {
-            resumed,
+            mode: resumed,
             earlier,
             planned_identities,
             at_master: HashMap::new(),
@@ -145,7 +145,7 @@ impl Resume {
                 && task
                     .end
                     .as_ref()
-                    .is_some_and(|(end, _)| end.failure.is_none())
+                    .is_some_and(|(outcome, _)| outcome.failure.is_none())
         };
         let done = self
             .planned_identities
@@ -179,8 +179,8 @@ impl Resume {
         }
         let run_of = |task| Some(index.place_in_run(client, task)?.0.run);
         for (identity, history) in &self.earlier.tasks {
-            if let Some((end, submitted)) = &history.end
-                && run_of(end.task) == Some(self.earlier.runs[submitted.run].number)
+            if let Some((outcome, submitted)) = &history.end
+                && run_of(outcome.task) == Some(self.earlier.runs[submitted.run].number)
             {
                 self.ended_at_master.insert(*identity);
             }
@@ -197,7 +197,7 @@ impl Resume {
                 || history
                     .end
                     .as_ref()
-                    .is_none_or(|(end, _)| end.task != *task)
+                    .is_none_or(|(outcome, _)| outcome.task != *task)
         });
         let tasks: TaskSet = unfinished.map(|(_, (task, _))| (*task, *task)).collect();
         for entry in client.task_states(&tasks).await? {
@@ -225,14 +225,14 @@ impl Resume {
             // With `--resume-changed`, fail now if a site input cannot be checked. Otherwise its
             // tasks would run again only to fail.
             lookup_error
-                .filter(|_| self.resumed == Resumed::Unchanged)
+                .filter(|_| self.mode == Resumed::Unchanged)
                 .map_or(Ok(()), Err)?;
         }
-        let ends = self
+        let outcomes = self
             .planned_identities
             .values()
             .filter_map(|identity| Some(&self.earlier.tasks[identity].end.as_ref()?.0));
-        self.stored_outputs = check_outputs(client, &Vec::from_iter(ends)).await?;
+        self.stored_outputs = check_outputs(client, &Vec::from_iter(outcomes)).await?;
         Ok(())
     }
 
@@ -368,9 +368,9 @@ impl Resume {
                 outdated: self.legacy_tasks.1.clone(),
                 ..Adoption::default()
             },
-            options: plan.ensemble.options_digest(),
+            options_digest: plan.ensemble.options_digest(),
             joined_run: None,
-            kept_parts: KeptParts::new(),
+            kept_counts: KeptCounts::new(),
             unfinished_predecessor_run: self
                 .last_unfinished_predecessor_run()
                 .filter(|_| plan.ensemble.sends_whole_directory()),
@@ -399,13 +399,14 @@ impl Resume {
             comparison,
             mut adoption,
             joined_run: joined,
-            kept_parts,
+            kept_counts: kept_parts,
             ..
         } = decision;
-        let mut kept = comparison.kept;
-        kept.unnamed = UnnamedChanges::find(plan, &self.earlier, &comparison.runs, &kept_parts)?;
+        let mut kept = comparison.findings;
+        kept.unnamed =
+            UnnamedChanges::find(plan, &self.earlier, &comparison.related_runs, &kept_parts)?;
         kept.has_blocked_output =
-            self.stored_outputs.has_changed && self.resumed == Resumed::Unchanged;
+            self.stored_outputs.has_changed && self.mode == Resumed::Unchanged;
         kept.warnings.append(&mut self.stored_outputs.warnings);
         adoption.with_dependents.extend(
             self.earlier
@@ -442,11 +443,11 @@ struct Decision<'a> {
     comparison: Comparison<'a>,
     adoption: Adoption,
     /// The digest of the options that all planned tasks share.
-    options: u64,
+    options_digest: u64,
     /// The index of a run whose tasks are adopted.
     joined_run: Option<usize>,
     /// How many successful tasks are kept from each earlier run or retry.
-    kept_parts: KeptParts,
+    kept_counts: KeptCounts,
     /// The newest unfinished run that the plan depends on. Set only with `--input .`, because that
     /// run's results then become inputs of every task.
     unfinished_predecessor_run: Option<u64>,
@@ -470,7 +471,7 @@ impl Decision<'_> {
             .get(&position)
             .filter(|_| history.is_none_or(|history| history.end.is_none()))
         {
-            self.adoption.open.push(AdoptedTask {
+            self.adoption.to_adopt.push(AdoptedTask {
                 number,
                 task,
                 place: None,
@@ -479,10 +480,10 @@ impl Decision<'_> {
             return false;
         }
         let (mut state, edited) = self.determine_state(position, history, logged);
-        let end = history.and_then(|history| history.end.as_ref());
+        let outcome = history.and_then(|history| history.end.as_ref());
         let master_task = self.ended_task(position);
         if state == EarlierTask::Succeeded
-            && end.is_some_and(|(_, submitted)| {
+            && outcome.is_some_and(|(_, submitted)| {
                 self.has_newer_predecessor(number, master_task, submitted)
                     || self.unfinished_predecessor_run
                         > Some(resume.earlier.runs[submitted.run].number)
@@ -491,36 +492,36 @@ impl Decision<'_> {
             state = EarlierTask::OlderInput;
         }
         // An interrupted run was going to repeat the task, so an outdated result is not kept.
-        let is_unrepeated = history.is_some_and(|history| history.unfinished_in_run.is_some());
+        let was_due_to_rerun = history.is_some_and(|history| history.unfinished_in_run.is_some());
         let is_outdated = matches!(state, EarlierTask::OlderInput | EarlierTask::LostOutput);
-        if runs_again(state, resume.resumed) || is_unrepeated && is_outdated {
-            self.comparison.kept.overwritten.extend(edited);
+        if runs_again(state, resume.mode) || was_due_to_rerun && is_outdated {
+            self.comparison.findings.overwritten.extend(edited);
             history.inspect(|history| self.recover(position, history));
             return false;
         }
-        let kept = &mut self.comparison.kept;
+        let kept = &mut self.comparison.findings;
         kept.edited.extend(edited);
         kept.failed += u64::from(state == EarlierTask::Failed);
         kept.with_older_input += u64::from(state == EarlierTask::OlderInput);
         kept.with_lost_output += u64::from(state == EarlierTask::LostOutput);
-        if let Some((end, submitted)) = end.filter(|_| state != EarlierTask::Failed) {
+        if let Some((outcome, submitted)) = outcome.filter(|_| state != EarlierTask::Failed) {
             if self.plan.start.is_map() {
                 let run = resume.earlier.runs[submitted.run].number;
                 self.adoption
-                    .kept_ends
-                    .insert(number, (run, (*submitted.planned).clone(), end.clone()));
+                    .finished_entries
+                    .insert(number, (run, (*submitted.planned).clone(), outcome.clone()));
             }
             if let Some(run) = history.and_then(|history| history.unfinished_in_run) {
                 kept.unrepeated += 1;
                 kept.interrupted_run = resume.earlier.runs[run].number;
             }
             *self
-                .kept_parts
+                .kept_counts
                 .entry((submitted.run, submitted.planned.read_at))
                 .or_default() += 1;
         }
         self.adoption
-            .kept_tasks
+            .finished_tasks
             .extend(master_task.map(|task| (number, task)));
         true
     }
@@ -533,7 +534,7 @@ impl Decision<'_> {
             let task = self
                 .ended_task(position)
                 .map(|task| (self.plan.ensemble.number_of(position), task));
-            self.adoption.kept_tasks.extend(task);
+            self.adoption.finished_tasks.extend(task);
             return true;
         }
         if self.adopt_pending(position).is_none()
@@ -579,17 +580,16 @@ impl Decision<'_> {
             && resume.fixed_options == resume.earlier.runs[submitted.run].start.fixed_options;
         // Changed options, such as more memory or time, do not invalidate a successful task.
         let has_other_options = master_state != KnownState::Done
-            && submitted
-                .planned
-                .options
-                .is_some_and(|options| options != options_of(ensemble, self.options, position));
+            && submitted.planned.options.is_some_and(|options| {
+                options != options_of(ensemble, self.options_digest, position)
+            });
         let state = if master_state == KnownState::Cancelled {
             EarlierTask::Absent
         } else if has_other_options && !can_update
             || self.has_newer_predecessor(number, Some(task), submitted)
             || self.is_outdated(position, submitted)
             || master_state == KnownState::Done
-                && resume.resumed == Resumed::Unchanged
+                && resume.mode == Resumed::Unchanged
                 && self.plan.start.is_in_place
                 && ensemble.lacks_output(position, &self.plan.output_dir)
         {
@@ -601,7 +601,7 @@ impl Decision<'_> {
         };
         if state == EarlierTask::OpenOutdated {
             self.adoption.outdated.insert(task);
-        } else if runs_again(state, resume.resumed) {
+        } else if runs_again(state, resume.mode) {
             self.adoption.unsuccessful.insert(task);
         } else {
             let limit = resume.earlier.runs[submitted.run].start.running_max;
@@ -610,10 +610,10 @@ impl Decision<'_> {
                     .running_max()
                     .is_some_and(|new_limit| Some(new_limit) != limit)
             {
-                self.adoption.with_other_limit.insert(task);
+                self.adoption.with_other_jobs_limit.insert(task);
             }
             self.joined_run = Some(submitted.run);
-            self.adoption.open.push(AdoptedTask {
+            self.adoption.to_adopt.push(AdoptedTask {
                 number,
                 task,
                 place: Some(place),
@@ -630,7 +630,7 @@ impl Decision<'_> {
         let unplaced = history
             .end
             .as_ref()
-            .and_then(|(end, submitted)| Some((end.kept.as_deref()?, submitted)));
+            .and_then(|(outcome, submitted)| Some((outcome.kept.as_deref()?, submitted)));
         // Results left on this host are matched only by their command, which does not tell runs
         // apart. So accept them only from the last run with this job log.
         let is_last = |open: &&Submitted| {
@@ -653,16 +653,16 @@ impl Decision<'_> {
                 ),
             );
             self.adoption
-                .unplaced
+                .unwritten_outputs
                 .extend(unplaced.map(|(kept, _)| (number, kept.clone())));
         }
     }
 
     fn is_outdated(&mut self, position: u64, submitted: &Submitted) -> bool {
-        let compares_all = self.resume.resumed == Resumed::Unchanged;
+        let compares_all = self.resume.mode == Resumed::Unchanged;
         self.comparison
             .is_outdated(position, submitted, compares_all)
-            || compares_all && self.comparison.is_overtaken(submitted)
+            || compares_all && self.comparison.has_later_writer(submitted)
     }
 
     /// Returns whether the task `number` is older than one of its predecessors, which means that
@@ -698,15 +698,17 @@ impl Decision<'_> {
     ) -> (EarlierTask, Vec<String>) {
         let (resume, plan, logged) = (self.resume, self.plan, log.ends.get(&position).copied());
         let recorded = history.map(|history| history.end.as_ref());
-        let success = recorded.flatten().filter(|(end, _)| end.failure.is_none());
+        let success = recorded
+            .flatten()
+            .filter(|(outcome, _)| outcome.failure.is_none());
         let last_recorded_success = || {
             resume
                 .earlier
                 .has_succeeded(&recorded_command(&plan.ensemble, position))
         };
         let has_succeeded = match recorded {
-            Some(Some((end, _))) if end.kept.is_some() => None,
-            Some(end) if !log.is_named => end.map(|_| success.is_some()),
+            Some(Some((outcome, _))) if outcome.kept.is_some() => None,
+            Some(outcome) if !log.is_explicit => outcome.map(|_| success.is_some()),
             // Ignore the log entry. The records know this command line but have no outcome for this
             // task, so the entry belongs to another task with the same command line, or to an
             // outdated attempt.
@@ -719,12 +721,15 @@ impl Decision<'_> {
         let state = match (has_succeeded, success) {
             (None, _) => EarlierTask::Absent,
             (Some(false), _) => EarlierTask::Failed,
-            (Some(true), Some((end, _)))
-                if self.ended_task(position).is_some() && resume.overlapped.contains(&end.task) =>
+            (Some(true), Some((outcome, _)))
+                if self.ended_task(position).is_some()
+                    && resume.overlapped.contains(&outcome.task) =>
             {
                 EarlierTask::Failed
             }
-            (Some(true), Some((end, _))) if resume.stored_outputs.lost.contains(&end.identity) => {
+            (Some(true), Some((outcome, _)))
+                if resume.stored_outputs.lost.contains(&outcome.identity) =>
+            {
                 EarlierTask::LostOutput
             }
             // Check the disk for in-place tasks, whose output may have been deleted before the
@@ -735,16 +740,16 @@ impl Decision<'_> {
             {
                 EarlierTask::LostOutput
             }
-            (Some(true), Some((end, submitted))) => {
+            (Some(true), Some((outcome, submitted))) => {
                 return self
                     .comparison
-                    .check_successful_task(position, end, submitted);
+                    .check_successful_task(position, outcome, submitted);
             }
             (Some(true), None) if plan.ensemble.lacks_output(position, &plan.output_dir) => {
                 EarlierTask::LostOutput
             }
             (Some(true), None) => {
-                self.comparison.kept.uncompared += u64::from(resume.resumed == Resumed::Unchanged);
+                self.comparison.findings.uncompared += u64::from(resume.mode == Resumed::Unchanged);
                 EarlierTask::Succeeded
             }
         };

@@ -63,7 +63,7 @@ pub struct Retry<'a> {
     pub runtime: &'a Runtime,
     pub client: &'a Client,
     /// The master's name in records.
-    pub name: &'a str,
+    pub master_name: &'a str,
     /// This computer's records of the master's tasks.
     pub records: RefCell<RecordedTasks>,
     /// This computer's submits that contain the tasks.
@@ -71,10 +71,10 @@ pub struct Retry<'a> {
     /// The options that the retry overrides.
     pub changes: OptionChanges,
     /// The tasks to which `changes` apply.
-    pub changed: TaskSet,
+    pub tasks_to_change: TaskSet,
     /// The predecessors whose results a later run has replaced, from
     /// [`find_replaced_predecessors`].
-    pub superseded: TaskSet,
+    pub replaced_predecessors: TaskSet,
     /// The start of the retry, captured before any file is read.
     pub start: RunStart,
     /// Parses arguments and prints messages.
@@ -91,7 +91,7 @@ impl Retry<'_> {
             self.client.stores_submits()
                 && (record.state == TaskState::Failed || record.has_checkpoints)
                 && record.retried_as.is_none()
-                && !self.has_superseded_predecessor(record)
+                && !self.has_replaced_predecessor(record)
         };
         let all_tasks = tasks.keys().map(|task| (*task, *task)).collect();
         // Tasks that only failed to write an output to site storage repeat just that write.
@@ -127,10 +127,14 @@ impl Retry<'_> {
     /// Returns whether a later run has replaced one of the task's predecessors. A retry by the
     /// master would then use the predecessor's outdated file or failure. Always false for a task
     /// that continues from a checkpoint, because that task keeps its old inputs.
-    fn has_superseded_predecessor(&self, task: &TaskRecord) -> bool {
+    fn has_replaced_predecessor(&self, task: &TaskRecord) -> bool {
         !(self.changes.continues && task.has_checkpoints)
-            && predecessors_of(&self.submits, task.task)
-                .any(|range| self.superseded.present_in(range).next().is_some())
+            && predecessors_of(&self.submits, task.task).any(|range| {
+                self.replaced_predecessors
+                    .present_in(range)
+                    .next()
+                    .is_some()
+            })
     }
 
     /// Resubmits tasks from this host where possible, and leaves the remaining tasks to the master.
@@ -153,12 +157,12 @@ impl Retry<'_> {
 
     /// Reads and uploads the input files again, for those `tasks` that this host submitted.
     ///
-    /// If `as_new` is `None`, only the files are uploaded. Otherwise `tasks` are also submitted as
-    /// new tasks, and `as_new` holds the old numbers of all tasks that are being resubmitted.
+    /// If `to_resubmit` is `None`, only the files are uploaded. Otherwise `tasks` are also submitted as
+    /// new tasks, and `to_resubmit` holds the old numbers of all tasks that are being resubmitted.
     ///
     /// The result maps each task that was sent to its new number, or to itself if only its files
     /// were uploaded.
-    fn read_again(&self, tasks: &[&TaskRecord], as_new: Option<&TaskSet>) -> NewNumbers {
+    fn read_again(&self, tasks: &[&TaskRecord], to_resubmit: Option<&TaskSet>) -> NewNumbers {
         // A new master reuses task numbers, so the last matching submit wins.
         let group_of = |record: &TaskRecord| {
             let submit = self
@@ -167,7 +171,7 @@ impl Retry<'_> {
                 .rposition(|submit| submit.row(record.task).is_some())?;
             Some((
                 submit,
-                as_new.is_some() && self.changed.contains(record.task),
+                to_resubmit.is_some() && self.tasks_to_change.contains(record.task),
             ))
         };
         let grouped = Vec::from_iter(
@@ -185,7 +189,7 @@ impl Retry<'_> {
                 let blocker =
                     prevented_by(record).filter(|blocker| !new_numbers.contains_key(blocker));
                 blocker
-                    .zip(as_new)
+                    .zip(to_resubmit)
                     .is_some_and(|(blocker, resubmitted)| resubmitted.contains(blocker))
             };
             let group = Vec::from_iter(
@@ -194,7 +198,7 @@ impl Retry<'_> {
                     .map(|entry| entry.1)
                     .filter(|record| !is_retried_with_predecessor(record)),
             );
-            let reading = as_new.map_or(Reading::Files, |_| Reading::Tasks {
+            let reading = to_resubmit.map_or(Reading::Files, |_| Reading::Tasks {
                 replaced: &new_numbers,
                 changes: if is_changed {
                     self.changes
@@ -233,7 +237,8 @@ impl Retry<'_> {
         if tasks.is_empty() {
             return Ok(NewNumbers::new());
         }
-        let mut recorder = SubmitRecorder::begin(self.client, self.name, self.client.master_id())?;
+        let mut recorder =
+            SubmitRecorder::begin(self.client, self.master_name, self.client.master_id())?;
         recorder.hold_results();
         // List the resubmitted tasks first, because the master must know them before it runs their
         // successors.
@@ -244,7 +249,7 @@ impl Retry<'_> {
         selected.extend(others.map(|record| (record.task, None)));
         let retried = self
             .client
-            .retry_changed(&selected, &self.changed, self.changes);
+            .retry_changed(&selected, &self.tasks_to_change, self.changes);
         let Some(retried) = self.runtime.block_on(retried)? else {
             // A master with wire version 1 cannot retry tasks, so only those resubmitted from this
             // host run again.
@@ -292,10 +297,10 @@ impl Retry<'_> {
         amended: &NewNumbers,
     ) -> Result<(), CommandError> {
         let (client, index) = (self.client, &mut self.records.borrow_mut().submitted);
-        let (mut parts, mut runs) = (Vec::new(), BTreeMap::<RunPart, Vec<_>>::new());
+        let (mut entries, mut runs) = (Vec::new(), BTreeMap::<RunPart, Vec<_>>::new());
         for (new, task) in new {
             let submit = index.description(client, *task).map(|(first, _)| first);
-            parts.push((*new, *task, (submit, index.output_dir(client, *task))));
+            entries.push((*new, *task, (submit, index.output_dir(client, *task))));
             if let Some((run, number)) = index.place_in_run(client, *task) {
                 let run = if amended.contains_key(task) {
                     self.retry_part(run)
@@ -309,8 +314,8 @@ impl Retry<'_> {
             add_to_run(client, run, tasks)?;
         }
         // An entry is `(new, old, (submit, dir))`. Group consecutive tasks of one submit and dir.
-        for part in parts.chunk_by(|a, b| a.0.0 + 1 == b.0.0 && a.2 == b.2) {
-            let (first, task, (_, dir)) = &part[0];
+        for group in entries.chunk_by(|a, b| a.0.0 + 1 == b.0.0 && a.2 == b.2) {
+            let (first, task, (_, dir)) = &group[0];
             let recorded = index.description(client, *task);
             let foreign_description = || SubmitDescription {
                 is_foreign_retry: true,
@@ -319,7 +324,7 @@ impl Retry<'_> {
             recorder.describe(
                 recorded.map_or_else(foreign_description, |(_, description)| description.clone()),
             );
-            recorder.add(client, (*first, part[part.len() - 1].0), |_| dir.clone())?;
+            recorder.add(client, (*first, group[group.len() - 1].0), |_| dir.clone())?;
         }
         Ok(())
     }

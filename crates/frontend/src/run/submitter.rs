@@ -49,7 +49,7 @@ pub(super) struct Submitter {
     last_submit: Option<LastSubmit>,
     /// The task ids that `muster wait last` and `muster wait here` select. For example, `(3, (50,
     /// 52))` means that tasks 3 to 5 of the run have the ids 50 to 52.
-    selection: Vec<(u64, TaskRange)>,
+    task_ranges: Vec<(u64, TaskRange)>,
     /// The positions of the tasks whose inputs could not be read.
     unreadable: Vec<u64>,
 }
@@ -69,9 +69,9 @@ impl Submitter {
         };
         // An amendment only uploads new input files for tasks that the master retries itself.
         if let Some(repeat) = plan.repeat.as_ref().filter(|repeat| repeat.is_amendment) {
-            options.amends.clone_from(&repeat.tasks);
+            options.tasks_to_amend.clone_from(&repeat.tasks);
         } else if is_shared && client.stores_submits() {
-            options.begins = join_submit(&mut plan)?;
+            options.new_submit_note = join_submit(&mut plan)?;
         }
         let unrecorded = adopted
             .iter()
@@ -93,7 +93,7 @@ impl Submitter {
             .map(|recorder| Arc::new(Mutex::new(recorder)));
         let (mut index, mut last) = (None, None);
         let indexes_dirs = plan.has_output_dir && !client.stores_submits();
-        if is_shared && policy.is_recorded && options.amends.is_empty() {
+        if is_shared && policy.is_recorded && options.tasks_to_amend.is_empty() {
             let index = index.insert(SubmitRecorder::begin(
                 client,
                 &start.master,
@@ -111,14 +111,14 @@ impl Submitter {
                 ..LastSubmit::of(&start, &start.master)
             });
         }
-        let kept = plan.adoption.kept_tasks.into_iter();
+        let skipped = plan.adoption.finished_tasks.into_iter();
         let mut submitter = Submitter {
             rows: TaskRows::default(),
             adopted: adopted
                 .iter()
                 .map(|adopted_task| (adopted_task.task, *adopted_task))
                 .collect(),
-            selection: kept.map(|(number, task)| (number, (task, task))).collect(),
+            task_ranges: skipped.map(|(row, task)| (row, (task, task))).collect(),
             unreadable: Vec::new(),
             ensemble,
             output_dir,
@@ -141,9 +141,9 @@ impl Submitter {
     ) -> Result<(), CommandError> {
         for (adopted_task, position) in adopted.iter().zip(self.ensemble.unsubmitted_count()..) {
             let range = (adopted_task.task, adopted_task.task);
-            self.selection.push((adopted_task.number, range));
+            self.task_ranges.push((adopted_task.number, range));
             self.rows.add(SubmittedPart {
-                at: position,
+                first_row: position,
                 ranges: vec![range],
                 ..SubmittedPart::default()
             });
@@ -160,20 +160,20 @@ impl Submitter {
         Ok(())
     }
 
-    /// Returns the future that submits the tasks. The caller passes each batch from `parts` to
+    /// Returns the future that submits the tasks. The caller passes each batch from `batches` to
     /// [`Submitter::add`].
     pub fn send<'a>(
         &self,
         client: &'a Client,
         stop: watch::Receiver<bool>,
-        parts: mpsc::Sender<SubmittedPart>,
+        batches: mpsc::Sender<SubmittedPart>,
         window_end: watch::Receiver<u64>,
     ) -> impl Future<Output = Result<(), CommandError>> + use<'a> {
         let (ensemble, options) = (Arc::clone(&self.ensemble), self.options.clone());
         // There is nothing to upload when the master retries in-place tasks, which use the user's
         // files directly.
         let sends_nothing = ensemble.unsubmitted_count() == 0
-            || ensemble.in_place().is_some() && !options.amends.is_empty();
+            || ensemble.in_place().is_some() && !options.tasks_to_amend.is_empty();
         async move {
             if let Some(recorder) = options.recorder.clone() {
                 let ensemble = Arc::clone(&ensemble);
@@ -189,24 +189,24 @@ impl Submitter {
             if sends_nothing {
                 return Ok(());
             }
-            submit_ensemble(client, &ensemble, options, stop, parts, window_end).await
+            submit_ensemble(client, &ensemble, options, stop, batches, window_end).await
         }
     }
 
     /// Records tasks that the master has accepted.
-    pub fn add(&mut self, client: &Client, part: SubmittedPart) -> Result<(), CommandError> {
+    pub fn add(&mut self, client: &Client, batch: SubmittedPart) -> Result<(), CommandError> {
         self.unreadable
-            .extend(part.unreadable.iter().map(|(position, _)| position));
+            .extend(batch.unreadable.iter().map(|(position, _)| position));
         let Some((index, run)) = self.index.as_mut().zip(self.run) else {
-            self.rows.add(part);
+            self.rows.add(batch);
             return Ok(());
         };
-        let (ranges, numbered) = (part.ranges.clone(), part.numbered(&self.ensemble));
-        self.rows.add(part);
+        let (ranges, numbered) = (batch.ranges.clone(), batch.numbered(&self.ensemble));
+        self.rows.add(batch);
         // Merge consecutive `(id, number)` pairs: `(50, 3)` and `(51, 4)` become `(3, (50, 51))`.
         let consecutive = numbered
             .chunk_by(|previous, next| (previous.0.0 + 1, previous.1 + 1) == (next.0.0, next.1));
-        self.selection
+        self.task_ranges
             .extend(consecutive.map(|tasks| (tasks[0].1, (tasks[0].0, tasks[tasks.len() - 1].0))));
         add_to_run(client, run, numbered)?;
         let dirs = self.indexes_output_dirs.then_some(&self.output_dir);
@@ -231,10 +231,12 @@ impl Submitter {
         // Only try the lock, so that an interrupted command does not wait for a file that is still
         // being read.
         if let Some(Ok(mut recorder)) = self.options.recorder.take().map(Mutex::try_lock_owned)
-            && self.options.amends.is_empty()
+            && self.options.tasks_to_amend.is_empty()
         {
             let unsent = self.rows.submitted() - self.adopted.len() as u64
-                ..recorder.rows_end.min(self.ensemble.unsubmitted_count());
+                ..recorder
+                    .next_position
+                    .min(self.ensemble.unsubmitted_count());
             recorder.withdraw(
                 &self.ensemble,
                 self.unreadable.iter().copied().chain(unsent),
@@ -247,7 +249,7 @@ impl Submitter {
         {
             self.record.take().inspect(RecordWriter::discard);
         }
-        let is_refused = self.selection.is_empty()
+        let is_refused = self.task_ranges.is_empty()
             && (error.is_some() || self.ensemble.task_count() > 0 || !self.ensemble.has_rows());
         self.write_last_submit(
             client,
@@ -283,7 +285,7 @@ impl Submitter {
         let Some(last) = &mut self.last_submit else {
             return Ok(());
         };
-        last.select(&mut self.selection);
+        last.select(&mut self.task_ranges);
         last.progress = progress;
         last.write(client)
     }
@@ -301,22 +303,22 @@ fn join_submit(plan: &mut RunPlan) -> Result<Option<Vec<u8>>, CommandError> {
     };
     plan.ensemble_mut()
         .store_output_dir(&output_dir, base, signer.clone());
-    let (start, mut note) = (&mut plan.start, None);
+    let (start, mut signed_arguments) = (&mut plan.start, None);
     start.key = plan.ensemble.submit_key();
     if start.key.is_none() {
         let key = *start
             .key
             .insert(random_key().map_err(|source| FileError::new("getrandom", source))?);
-        note = start.context.as_ref().and_then(|context| {
+        signed_arguments = start.context.as_ref().and_then(|context| {
             RememberedSubmit::note(&signer, &start.words[1..], context, start.table)
         });
         // The environment variables in `context` may contain secrets, so record them locally only
         // if the master cannot store them.
-        start.context.take_if(|_| note.is_some());
-        note.get_or_insert_default();
+        start.context.take_if(|_| signed_arguments.is_some());
+        signed_arguments.get_or_insert_default();
         plan.ensemble_mut().join_submit(key);
     }
-    Ok(note)
+    Ok(signed_arguments)
 }
 
 /// Returns the run that the plan's tasks belong to. Also returns a writer for the run's record, if

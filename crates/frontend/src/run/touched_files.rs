@@ -24,7 +24,7 @@ use crate::records::run_record::TaskEntry;
 pub(super) struct TouchFinder {
     /// The `ctime` that each file had when it was last recorded, keyed by a digest of its run and
     /// path.
-    recorded: HashMap<u64, FileTime>,
+    recorded_ctimes: HashMap<u64, FileTime>,
     /// Cached directory listings for matching patterns in the current batch.
     listings: Option<Listings>,
 }
@@ -100,7 +100,7 @@ impl TouchFinder {
             }
         }
         for file in downloaded {
-            let path = start.recorded_path(file.wanted.as_ref().unwrap_or(&file.path));
+            let path = start.recorded_path(file.requested_path.as_ref().unwrap_or(&file.path));
             let metadata = file
                 .path
                 .metadata()
@@ -209,8 +209,9 @@ impl TouchFinder {
             short_digest(&(search.task.run.number, search.task.read_at, &path)),
             (metadata.ctime(), metadata.ctime_nsec()),
         );
-        if self.recorded.get(&key) != Some(&changed_at) && search.add(path, metadata, false) {
-            self.recorded.insert(key, changed_at);
+        if self.recorded_ctimes.get(&key) != Some(&changed_at) && search.add(path, metadata, false)
+        {
+            self.recorded_ctimes.insert(key, changed_at);
         }
     }
 }

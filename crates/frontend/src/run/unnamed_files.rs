@@ -37,7 +37,7 @@ pub struct UnnamedChanges {
 
 /// How many successful tasks are kept from each run or retry. The key is the run's index in
 /// `EarlierRuns::runs` and the retry's start time, which is `None` for the original submit.
-pub(super) type KeptParts = BTreeMap<(usize, Option<FileTime>), u64>;
+pub(super) type KeptCounts = BTreeMap<(usize, Option<FileTime>), u64>;
 
 impl UnnamedChanges {
     /// Compares the directory with the snapshots of the runs that have `kept` tasks. `command_runs` are
@@ -46,7 +46,7 @@ impl UnnamedChanges {
         plan: &RunPlan,
         earlier: &EarlierRuns,
         command_runs: &HashSet<usize>,
-        kept: &KeptParts,
+        kept: &KeptCounts,
     ) -> Result<UnnamedChanges, CommandError> {
         let mut changes = UnnamedChanges::default();
         if plan.start.is_in_place && !kept.is_empty() {
@@ -97,13 +97,13 @@ struct Search<'a> {
     /// The *related* runs: runs of this command, of the commands that it depends on, and of the
     /// commands that depend on it.
     related_runs: HashSet<usize>,
-    has_open_tasks: bool,
+    has_unfinished_related_tasks: bool,
     /// The files and directories that this command names, and Muster's own files.
     named: HashSet<String>,
     /// The other inputs of recorded tasks, such as those of other commands.
     named_by_others: HashSet<&'a str>,
     /// The files that first appeared during a run, and whether that run is related.
-    created: HashMap<&'a str, bool>,
+    is_creator_related: HashMap<&'a str, bool>,
     /// The path and stamp of each file as a run left it. The value is true if that run is related.
     final_stamps: HashMap<(&'a str, u64), bool>,
     /// Caches the current stamp of each file.
@@ -125,10 +125,10 @@ impl<'a> Search<'a> {
             plan,
             earlier,
             related_runs: HashSet::new(),
-            has_open_tasks: false,
+            has_unfinished_related_tasks: false,
             named: plan.start.own_files.iter().cloned().collect(),
             named_by_others: HashSet::new(),
-            created: HashMap::new(),
+            is_creator_related: HashMap::new(),
             final_stamps: HashMap::new(),
             stamps: HashMap::new(),
         };
@@ -148,7 +148,7 @@ impl<'a> Search<'a> {
                     last.planned.files.as_ref(),
                     command_runs.contains(&last.run),
                 );
-                search.has_open_tasks |=
+                search.has_unfinished_related_tasks |=
                     task.open.is_some() && search.related_runs.contains(&last.run);
             }
         }
@@ -184,7 +184,7 @@ impl<'a> Search<'a> {
             .flat_map(|changes| changes.added.keys())
             .chain(&run.undeclared)
         {
-            *self.created.entry(path).or_default() |= is_related;
+            *self.is_creator_related.entry(path).or_default() |= is_related;
         }
     }
 
@@ -233,7 +233,7 @@ impl<'a> Search<'a> {
         }
         let changed_during = changes.changed.keys().filter(|path| {
             !self.is_known(path)
-                && self.created.get(path.as_str()) != Some(&true)
+                && self.is_creator_related.get(path.as_str()) != Some(&true)
                 && !snapshot.reported.contains(*path)
         });
         Ok([changed_after, changed_during.cloned().collect()])
@@ -307,7 +307,7 @@ impl<'a> Search<'a> {
     /// Returns whether a file first appeared during a run, and is unchanged since a run last wrote
     /// it.
     fn is_result(&self, path: &str, stamp: u64) -> bool {
-        self.created.contains_key(path) && self.final_stamps.contains_key(&(path, stamp))
+        self.is_creator_related.contains_key(path) && self.final_stamps.contains_key(&(path, stamp))
             || self.is_being_written(path, stamp)
     }
 
@@ -327,6 +327,8 @@ impl<'a> Search<'a> {
 
     /// Returns whether an unfinished task of a related run may still be writing the file.
     fn is_being_written(&self, path: &str, stamp: u64) -> bool {
-        self.has_open_tasks && stamp != MISSING && self.created.get(path) == Some(&true)
+        self.has_unfinished_related_tasks
+            && stamp != MISSING
+            && self.is_creator_related.get(path) == Some(&true)
     }
 }

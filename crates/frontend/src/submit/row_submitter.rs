@@ -44,7 +44,7 @@ impl<'a> RowSubmitter<'a> {
         options: SubmitOptions,
     ) -> RowSubmitter<'a> {
         RowSubmitter {
-            next_row: options.begins.as_ref().map(|_| 0),
+            next_row: options.new_submit_note.as_ref().map(|_| 0),
             client,
             ensemble,
             template,
@@ -59,7 +59,7 @@ impl<'a> RowSubmitter<'a> {
         tasks: &mut UnsubmittedRows,
     ) -> Result<Vec<SubmittedPart>, ClientError> {
         let count = self.count_for_multi_template_frame(tasks);
-        let (rows, ranges) = if count > 0 {
+        let (positions, ranges) = if count > 0 {
             self.submit_groups(tasks.drain(..count).collect()).await?
         } else {
             let first_request = tasks
@@ -68,31 +68,32 @@ impl<'a> RowSubmitter<'a> {
             let same_request = tasks
                 .iter()
                 .take_while(|task| self.request_of(task.0) == first_request);
-            let (rows, bodies): (Vec<u64>, _) = tasks.drain(..same_request.count()).unzip();
+            let (positions, bodies): (Vec<u64>, _) = tasks.drain(..same_request.count()).unzip();
             let ranges = self
-                .submit_with_one_template(first_request, &rows, bodies)
+                .submit_with_one_template(first_request, &positions, bodies)
                 .await?;
-            (rows, ranges)
+            (positions, ranges)
         };
-        let end = rows
+        let end = positions
             .iter()
             .map(|position| self.ensemble.number_of(*position))
             .max();
         self.next_row = self.next_row.map(|next| next.max(end.unwrap_or(0)));
-        Ok(join_parts(&rows, &ranges))
+        Ok(join_parts(&positions, &ranges))
     }
 
     /// Returns the resources and time limits of a task, if its row sets them.
     fn request_of(&self, position: u64) -> Option<RowRequest> {
         // A retry that only uploads new files keeps the task's original resources.
-        let is_new = self.options.amends.is_empty();
+        let is_new = self.options.tasks_to_amend.is_empty();
         is_new.then(|| self.ensemble.request_of(position)).flatten()
     }
 
     /// Returns how many leading tasks can be sent in one frame with several templates.
     fn count_for_multi_template_frame(&self, tasks: &UnsubmittedRows) -> usize {
         let options = &self.options;
-        let needs_single_template = options.begins.is_some() || !options.amends.is_empty();
+        let needs_single_template =
+            options.new_submit_note.is_some() || !options.tasks_to_amend.is_empty();
         if needs_single_template
             || !self.ensemble.has_row_requests()
             || !self.client.supports_task_keys()
@@ -122,11 +123,11 @@ impl<'a> RowSubmitter<'a> {
         &self,
         tasks: Vec<(u64, TaskBody)>,
     ) -> Result<(Vec<u64>, Vec<TaskRange>), ClientError> {
-        let (mut rows, mut groups, mut previous_request) =
+        let (mut positions, mut groups, mut previous_request) =
             (Vec::new(), Vec::<TaskGroup>::new(), None);
         for (position, body) in tasks {
             let request = self.request_of(position);
-            rows.push(position);
+            positions.push(position);
             match groups.last_mut().filter(|_| request == previous_request) {
                 Some(group) => group.tasks.push(body),
                 None => groups.push(TaskGroup {
@@ -137,33 +138,33 @@ impl<'a> RowSubmitter<'a> {
             }
             previous_request = request;
         }
-        Ok((rows, self.client.submit_groups(groups).await?))
+        Ok((positions, self.client.submit_groups(groups).await?))
     }
 
     /// Submits rows that have the same resource request.
     async fn submit_with_one_template(
         &mut self,
         request: Option<RowRequest>,
-        rows: &[u64],
+        positions: &[u64],
         bodies: Vec<TaskBody>,
     ) -> Result<Vec<TaskRange>, ClientError> {
         let (template, options) = (self.template_with(request), &mut self.options);
-        let row_numbers = rows.iter().filter(|_| template.submit.is_some());
+        let row_numbers = positions.iter().filter(|_| template.submit.is_some());
         // Each pair is a row and its digest, which is left at 0.
         let row_numbers = row_numbers.map(|position| (self.ensemble.number_of(*position) - 1, 0));
         let tasks = NewTasks {
-            amends: rows
+            amends: positions
                 .iter()
                 .filter_map(|position| {
                     options
-                        .amends
+                        .tasks_to_amend
                         .get(usize::try_from(*position).ok()?)
                         .copied()
                 })
                 .collect(),
             rows: row_numbers.collect(),
             bodies,
-            begins: options.begins.take(),
+            begins: options.new_submit_note.take(),
         };
         self.client.submit_rows(&template, tasks).await
     }
@@ -176,15 +177,15 @@ impl<'a> RowSubmitter<'a> {
 }
 
 /// Groups tasks with consecutive positions and consecutive ids into one `SubmittedPart` each.
-fn join_parts(rows: &[u64], ranges: &[TaskRange]) -> Vec<SubmittedPart> {
+fn join_parts(positions: &[u64], ranges: &[TaskRange]) -> Vec<SubmittedPart> {
     let ids = ranges.iter().flat_map(|(first, last)| first.0..=last.0);
     let mut parts: Vec<SubmittedPart> = Vec::new();
     let mut next = None;
-    for (&row, id) in rows.iter().zip(ids) {
+    for (&row, id) in positions.iter().zip(ids) {
         match parts.last_mut().and_then(|part| part.ranges.last_mut()) {
             Some((_, last)) if next == Some((row, id)) => *last = TaskId(id),
             Some(_) | None => parts.push(SubmittedPart {
-                at: row,
+                first_row: row,
                 ranges: vec![(TaskId(id), TaskId(id))],
                 unreadable: Vec::new(),
             }),

@@ -29,7 +29,7 @@ use crate::{Client, ClientError, TaskRange};
 #[derive(Debug, Default)]
 pub struct SubmittedPart {
     /// The index of the part's first row, counted from 0.
-    pub at: u64,
+    pub first_row: u64,
     /// The task ids of the rows, in order.
     pub ranges: Vec<TaskRange>,
     /// Rows whose files cannot be read, and why. They are not submitted.
@@ -41,7 +41,7 @@ impl SubmittedPart {
     pub fn numbered(&self, ensemble: &Ensemble) -> Vec<(TaskId, u64)> {
         let tasks = self.ranges.iter().copied().flat_map(tasks_of);
         tasks
-            .zip((self.at..).map(|at| ensemble.number_of(at)))
+            .zip((self.first_row..).map(|at| ensemble.number_of(at)))
             .collect()
     }
 }
@@ -51,12 +51,12 @@ impl SubmittedPart {
 pub(crate) struct SubmitOptions {
     /// If set, the tasks begin a new submit, and the master stores these bytes (the signed
     /// command-line arguments) with it. If `None`, the tasks are added to an existing submit.
-    pub begins: Option<Vec<u8>>,
+    pub new_submit_note: Option<Vec<u8>>,
     /// Records each task before it is submitted.
     pub recorder: Option<Arc<Mutex<PlanRecorder>>>,
     /// For a retry that only uploads new inputs: the failed task that gets the inputs of each row.
     /// Empty otherwise.
-    pub amends: Vec<TaskId>,
+    pub tasks_to_amend: Vec<TaskId>,
     /// Whether the caller collects results while submitting. If so, uploads wait for free space at
     /// the master.
     pub collects_results: bool,
@@ -257,10 +257,10 @@ impl FileSender<'_> {
     /// returns its path.
     async fn send<T>(&mut self, prepared: &Prepared<T>) -> Result<Option<PathBuf>, ClientError> {
         self.add(prepared);
-        let unsent = send_inputs(self.client, &self.unsent, &prepared.source_urls).await?;
+        let failures = send_inputs(self.client, &self.unsent, &prepared.source_urls).await?;
         self.unsent
-            .retain(|(digest, _)| unsent.contains_key(digest));
-        let Some(error) = unsent.into_values().next() else {
+            .retain(|(digest, _)| failures.contains_key(digest));
+        let Some(error) = failures.into_values().next() else {
             return Ok(None);
         };
         if let ClientError::NoRoom { .. } = error {

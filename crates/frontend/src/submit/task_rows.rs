@@ -29,7 +29,7 @@ impl TaskRows {
     pub fn add(&mut self, submitted: SubmittedPart) {
         // Unreadable rows count as submitted, because they already have their outcome.
         self.submitted += submitted.unreadable.len() as u64;
-        let mut row = submitted.at;
+        let mut row = submitted.first_row;
         for (first, last) in submitted.ranges {
             let count = last.0 - first.0 + 1;
             let next_index = self
@@ -113,12 +113,12 @@ mod tests {
         let mut rows = TaskRows::default();
         let range = |first, last| (TaskId(first), TaskId(last));
         rows.add(SubmittedPart {
-            at: 0,
+            first_row: 0,
             ranges: vec![range(5, 7)],
             ..SubmittedPart::default()
         });
         rows.add(SubmittedPart {
-            at: 3,
+            first_row: 3,
             ranges: vec![range(8, 8), range(20, 21)],
             ..SubmittedPart::default()
         });

@@ -58,14 +58,14 @@ pub struct Manager {
     pub(super) categories: BTreeMap<String, Category>,
     pub(super) started_ms: u64,
     /// The ids of the tasks at the master, keyed by queue number.
-    pub(super) ids: BTreeMap<u64, u64>,
+    pub(super) ids_by_number: BTreeMap<u64, u64>,
     next_id: u64,
     /// Detects inputs that the application was still writing when it submitted their task.
     open_inputs: OpenInputs,
     /// Copies small inputs, so that the application may change them after `submit`.
     fixed_inputs: FixedInputs,
     /// The channel to which the queue redirects the outcomes of this manager's tasks.
-    outcomes: (Sender<EndedTask>, Receiver<EndedTask>),
+    outcome_channel: (Sender<EndedTask>, Receiver<EndedTask>),
     received_count: u64,
 }
 
@@ -101,11 +101,11 @@ impl SharedManager {
             tasks: TaskTable::default(),
             categories: BTreeMap::new(),
             started_ms: wall_ms(),
-            ids: BTreeMap::new(),
+            ids_by_number: BTreeMap::new(),
             next_id: 1,
             open_inputs: OpenInputs::default(),
             fixed_inputs: FixedInputs::default(),
-            outcomes: channel(),
+            outcome_channel: channel(),
             received_count: 0,
         };
         Ok(SharedManager {
@@ -314,11 +314,11 @@ impl Manager {
         let number = queue.state().reserve_number();
         queue
             .state()
-            .redirect(number, Some(self.outcomes.0.clone()));
+            .redirect(number, Some(self.outcome_channel.0.clone()));
         let result = queue.submit(number, &ready.template, ready.task);
         result.inspect_err(|_| queue.state().redirect(number, None))?;
         queue.watch(number, ready.watched)?;
-        self.ids.insert(number, id);
+        self.ids_by_number.insert(number, id);
         self.category(&ready.template.category).sent_count += 1;
         Ok(number)
     }
@@ -337,10 +337,10 @@ impl Manager {
 
     /// Marks tasks as finished if their outcomes have arrived or their deadlines have passed.
     fn receive(&mut self) {
-        while let Ok(ended) = self.outcomes.1.try_recv() {
+        while let Ok(ended) = self.outcome_channel.1.try_recv() {
             self.received_count += 1;
-            // Skip the outcomes of cancelled tasks, which are no longer in `ids`.
-            let Some(id) = self.ids.remove(&ended.record.number) else {
+            // Skip the outcomes of cancelled tasks, which are no longer in `ids_by_number`.
+            let Some(id) = self.ids_by_number.remove(&ended.record.number) else {
                 continue;
             };
             let end_ms = self.tasks.entries().get(&id).and_then(|entry| entry.end_ms);
@@ -374,7 +374,7 @@ impl Manager {
         category.held.remove(&id);
         if let Stage::Sent { number } = entry.stage {
             category.sent_count -= 1;
-            if self.ids.remove(&number).is_some() {
+            if self.ids_by_number.remove(&number).is_some() {
                 // Ignore errors: if the master has stopped, the task is not running anyway.
                 self.listener
                     .queue

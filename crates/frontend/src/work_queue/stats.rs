@@ -137,7 +137,7 @@ impl Manager {
             stats.add(name, *amount);
         }
         stats.add_workers(&status, scope);
-        let held = self.tasks.open_count() - self.ids.len() as u64;
+        let held = self.tasks.open_count() - self.ids_by_number.len() as u64;
         stats.add("tasks_waiting", status.tasks.waiting + held);
         stats.add("tasks_on_workers tasks_running", status.tasks.leased);
         stats.add("tasks_with_results", self.tasks.ended_count());

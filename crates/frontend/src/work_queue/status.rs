@@ -91,7 +91,7 @@ impl Manager {
             .request(|reply| QueueRequest::FindRunning(numbers.collect(), reply))?;
         Ok(running
             .iter()
-            .filter_map(|number| self.ids.get(number).copied())
+            .filter_map(|number| self.ids_by_number.get(number).copied())
             .collect())
     }
 

@@ -51,7 +51,7 @@ struct HeldLease {
 #[derive(Debug, Default)]
 struct SiteLeases {
     /// The leases that have not been recalled, as `(priority, task)`.
-    active: BTreeSet<(i32, TaskId)>,
+    unrecalled: BTreeSet<(i32, TaskId)>,
     bytes: usize,
     /// The tasks that are not leased ahead because higher-priority tasks are waiting for the site,
     /// as `(priority, task)`.
@@ -106,7 +106,7 @@ impl LeasesAhead {
         is_due
     }
 
-    /// Returns whether `task`, whose unfinished predecessors are `awaited`, may be leased ahead to
+    /// Returns whether `task`, whose unfinished predecessors are `predecessors`, may be leased ahead to
     /// `child`. A task that is refused for its depth or priority is remembered and checked again
     /// later.
     pub fn check_lease_limits(
@@ -115,11 +115,11 @@ impl LeasesAhead {
         sched: &Scheduler,
         task: TaskId,
         child: ChildId,
-        awaited: &[TaskId],
+        predecessors: &[TaskId],
     ) -> bool {
-        let (_, predecessor) = self.deepest(awaited);
-        let start = self.start_of_full_chain(predecessor);
-        if let Some(lease) = start.and_then(|start| self.leases.get_mut(&start)) {
+        let (_, predecessor) = self.deepest(predecessors);
+        let chain_start = self.start_of_full_chain(predecessor);
+        if let Some(lease) = chain_start.and_then(|chain_start| self.leases.get_mut(&chain_start)) {
             lease.too_deep.insert(task);
             return false;
         }
@@ -132,7 +132,7 @@ impl LeasesAhead {
         }
         let max_leases =
             (sched.slot_count(child) as usize).saturating_mul(LEASES_AHEAD_PER_SLOT_MAX);
-        site.active.len() < max_leases && site.bytes + bytes <= LEASES_AHEAD_BYTES_MAX
+        site.unrecalled.len() < max_leases && site.bytes + bytes <= LEASES_AHEAD_BYTES_MAX
     }
 
     /// Returns the leases to recall from each site because higher-priority tasks wait for its
@@ -145,9 +145,13 @@ impl LeasesAhead {
             let threshold = (waiting_priority, TaskId(0));
             let unblocked = site.outranked.split_off(&threshold).into_iter();
             self.candidates.extend(unblocked.map(|(_, task)| task));
-            if site.active.first().is_some_and(|first| *first < threshold) {
-                let kept = site.active.split_off(&threshold);
-                let lower = std::mem::replace(&mut site.active, kept).into_iter();
+            if site
+                .unrecalled
+                .first()
+                .is_some_and(|first| *first < threshold)
+            {
+                let kept = site.unrecalled.split_off(&threshold);
+                let lower = std::mem::replace(&mut site.unrecalled, kept).into_iter();
                 recalled.push((*child, Vec::from_iter(lower.map(|(_, task)| task))));
             }
             site.bytes > 0 || !site.outranked.is_empty()
@@ -157,7 +161,7 @@ impl LeasesAhead {
 
     /// Adds a lease that is already in the journal.
     pub(super) fn add(&mut self, state: &DurableState, task: TaskId, child: ChildId) {
-        let (predecessor_depth, predecessor) = self.deepest(state.awaited_by(task));
+        let (predecessor_depth, predecessor) = self.deepest(state.open_predecessors_of(task));
         let (priority, bytes) = priority_and_bytes(state, task, predecessor);
         let lease = HeldLease {
             predecessor,
@@ -168,7 +172,7 @@ impl LeasesAhead {
         };
         self.leases.insert(task, lease);
         let site = self.sites.entry(child).or_default();
-        site.active.insert((priority, task));
+        site.unrecalled.insert((priority, task));
         site.bytes += bytes;
     }
 
@@ -180,8 +184,8 @@ impl LeasesAhead {
         self.candidates.extend(lease.too_deep);
         if let Some(site) = self.sites.get_mut(&child) {
             site.bytes -= lease.bytes;
-            if !site.active.remove(&(lease.priority, task)) {
-                // A lease that is missing from `active` was recalled in favour of higher-priority
+            if !site.unrecalled.remove(&(lease.priority, task)) {
+                // A lease that is missing from `unrecalled` was recalled in favour of higher-priority
                 // tasks. Those tasks may have slots by now, so make this task a candidate again.
                 self.candidates.insert(task);
             }

@@ -102,7 +102,7 @@ pub(crate) fn continue_task(
     if has_saved {
         // Reset the loss counters after progress, because a task that runs for months may lose any
         // number of workers.
-        (live.unsaved_restarts, live.losses, live.worker_ends) = Default::default();
+        (live.unsaved_restarts, live.losses, live.worker_deaths) = Default::default();
     } else if let (Some(checkpoint_name), Err(Failure::Exit(EXIT_CODE_RESTART))) =
         (checkpoint_name, &run_result.result)
     {

@@ -26,11 +26,11 @@ impl Attempts {
         journal: &mut MasterJournal,
         link: LinkId,
         child: ChildId,
-        held: &HeldAttempt,
+        reported: &HeldAttempt,
         out: &mut Vec<Effect>,
     ) {
         let (state, leases) = (journal.state(), &mut self.leases);
-        let (attempt, task) = (held.attempt, held.attempt.key.task);
+        let (attempt, task) = (reported.attempt, reported.attempt.key.task);
         let is_leased = leases.tasks.is_leased(attempt, child);
         let is_current = is_leased || leases.tasks.is_leased_ahead(attempt, child);
         if !is_current && leases.refused.contains(link, attempt) {
@@ -40,32 +40,32 @@ impl Attempts {
         }
         // Reject an attempt that used outputs of its predecessors that the master does not accept.
         // `held.basis` identifies the runs that produced these outputs.
-        if !state.accepts_basis(task, attempt.attempt_no, held.basis) {
+        if !state.accepts_basis(task, attempt.attempt_no, reported.basis) {
             if is_current {
                 return self.discard_attempt(now, journal, attempt, out);
             }
             return leases.refuse(state, link, attempt);
         }
-        let may_exist = leases.tasks.may_exist(state, attempt);
+        let may_exist = leases.tasks.is_plausible(state, attempt);
         // A task that still waits for predecessors can only be leased ahead.
         if state.is_dependent(task) {
             if is_current {
                 leases.children.mark_held(child, attempt.key);
-            } else if !may_exist || !self.adopt_ahead(now, journal, child, held, out) {
+            } else if !may_exist || !self.adopt_ahead(now, journal, child, reported, out) {
                 self.leases.refuse(journal.state(), link, attempt);
             }
             return;
         }
         // An attempt is behind if it has made less progress than the task's checkpoint.
         let is_behind = |open_task: &OpenTask| {
-            held.run_time > Span::ZERO && held.run_time < open_task.body.saved_time()
+            reported.run_time > Span::ZERO && reported.run_time < open_task.body.saved_time()
         };
         let is_unwanted = state.open.get(&task).is_none_or(is_behind) && !is_leased;
         if is_unwanted || !may_exist {
             return leases.refuse(state, link, attempt);
         }
         let Some(live) = leases.tasks.get_mut(task) else {
-            return self.adopt(now, journal, child, held, out);
+            return self.adopt(now, journal, child, reported, out);
         };
         // The master has already ended this attempt, so it must not be adopted.
         if live.closed_attempt == Some(attempt.attempt_no) {
@@ -74,21 +74,21 @@ impl Attempts {
         match live.stage {
             // The attempt was presumed lost, and the task is still queued.
             TaskStage::Ready => {
-                live.worker_ends.note_return();
+                live.worker_deaths.note_return();
                 leases.sched.forget(attempt.key);
-                self.adopt(now, journal, child, held, out);
+                self.adopt(now, journal, child, reported, out);
             }
             TaskStage::Leased { .. } if is_leased => {
                 // The child holds the task's current attempt, so confirm the lease.
                 leases.children.mark_held(child, attempt.key);
-                if held.run_time > Span::ZERO {
+                if reported.run_time > Span::ZERO {
                     leases.sched.mark_started(now, attempt.key);
                 }
             }
             TaskStage::Leased { .. } => {
-                live.worker_ends.note_return();
-                if should_replace_lease(now, state, leases, held) {
-                    self.switch_attempt(now, journal, child, held, out);
+                live.worker_deaths.note_return();
+                if should_replace_lease(now, state, leases, reported) {
+                    self.switch_attempt(now, journal, child, reported, out);
                 } else {
                     leases.refuse(state, link, attempt);
                 }
@@ -113,10 +113,10 @@ impl Attempts {
         now: Time,
         journal: &mut MasterJournal,
         child: ChildId,
-        held: &HeldAttempt,
+        reported: &HeldAttempt,
         out: &mut Vec<Effect>,
     ) {
-        let AttemptId { key, attempt_no } = held.attempt;
+        let AttemptId { key, attempt_no } = reported.attempt;
         let leases = &mut self.leases;
         // The class is the scheduler's group of tasks with the same requirements.
         let Some(class) = self.queues.class_for(journal.state(), leases, key.task) else {
@@ -127,13 +127,13 @@ impl Attempts {
         leases.record_lessee(journal, child, out);
         leases.children.mark_held(child, key);
         leases.sched.adopt(key, class, child);
-        self.queues.held.remove(key.task);
-        if held.run_time > Span::ZERO {
+        self.queues.held_by_user.remove(key.task);
+        if reported.run_time > Span::ZERO {
             leases.sched.mark_started(now, key);
         }
         let live = leases.tasks.or_default(key.task);
         live.stage = TaskStage::Leased { attempt_no, child };
-        live.clock = RunClock::start(now, held.run_time);
+        live.clock = RunClock::start(now, reported.run_time);
         leases
             .history
             .add(now, key.task, TaskEvent::Adopted(attempt_no, child));
@@ -147,10 +147,10 @@ impl Attempts {
         now: Time,
         journal: &mut MasterJournal,
         child: ChildId,
-        held: &HeldAttempt,
+        reported: &HeldAttempt,
         out: &mut Vec<Effect>,
     ) {
-        let (key, leases) = (held.attempt.key, &mut self.leases);
+        let (key, leases) = (reported.attempt.key, &mut self.leases);
         leases.end_speculative_run(key);
         if let Some(holder) = leases.sched.forget(key)
             && let Some(link) = leases.children.link_of(holder)
@@ -158,9 +158,9 @@ impl Attempts {
         {
             leases.refuse(journal.state(), link, AttemptId { key, attempt_no });
         }
-        let event = TaskEvent::Overtaken(held.attempt.attempt_no);
+        let event = TaskEvent::Overtaken(reported.attempt.attempt_no);
         leases.history.add(now, key.task, event);
-        self.adopt(now, journal, child, held, out);
+        self.adopt(now, journal, child, reported, out);
     }
 
     /// Adopts an attempt whose predecessors have not finished, provided that the same child holds
@@ -170,12 +170,12 @@ impl Attempts {
         now: Time,
         journal: &mut MasterJournal,
         child: ChildId,
-        held: &HeldAttempt,
+        reported: &HeldAttempt,
         out: &mut Vec<Effect>,
     ) -> bool {
-        let AttemptId { key, attempt_no } = held.attempt;
+        let AttemptId { key, attempt_no } = reported.attempt;
         let leases = &mut self.leases;
-        let mut predecessors = journal.state().awaited_by(key.task).iter();
+        let mut predecessors = journal.state().open_predecessors_of(key.task).iter();
         let live = leases.tasks.get(key.task);
         if live.is_some_and(|live| live.closed_attempt == Some(attempt_no))
             || leases.tasks.holder_of(key.task).is_some()
@@ -189,9 +189,9 @@ impl Attempts {
         leases
             .history
             .add(now, key.task, TaskEvent::Adopted(attempt_no, child));
-        if held.run_time > Span::ZERO {
+        if reported.run_time > Span::ZERO {
             self.promote_lease_ahead(now, journal, key.task, out);
-            self.leases.tasks.or_default(key.task).clock = RunClock::start(now, held.run_time);
+            self.leases.tasks.or_default(key.task).clock = RunClock::start(now, reported.run_time);
         }
         true
     }

@@ -47,7 +47,7 @@ pub(crate) struct DataWrites {
     /// The task and the file index of each unanswered request, by request id (`ask` on the wire).
     pending_requests: BTreeMap<u64, (TaskId, usize)>,
     /// The last sequence number used. Request ids and the ordering of results share this sequence.
-    count: u64,
+    last_sequence: u64,
     /// When `advance_writes` must run next. `Time(0)` means at once.
     next_request_at: Option<Time>,
 }
@@ -183,7 +183,7 @@ impl Leases {
         let DataWrites {
             sites,
             pending_requests,
-            count,
+            last_sequence,
             next_request_at: due,
         } = &mut self.writes;
         *due = None;
@@ -193,10 +193,10 @@ impl Leases {
                 && let Some(task) = site.waiting.pop_first()
             {
                 if let Some(TaskStage::Arriving { result, .. }) = self.tasks.stage_of(task) {
-                    *count += 1;
+                    *last_sequence += 1;
                     site.active.insert(
                         task,
-                        plan_writes(state, &self.children, task, result, *count),
+                        plan_writes(state, &self.children, task, result, *last_sequence),
                     );
                 }
             }
@@ -227,8 +227,8 @@ impl Leases {
                     } else if let Some((link, request)) =
                         file.next_request(state, &self.children, result)
                     {
-                        *count += 1;
-                        let request_id = FIRST_WRITE_REQUEST + *count;
+                        *last_sequence += 1;
+                        let request_id = FIRST_WRITE_REQUEST + *last_sequence;
                         pending_requests.insert(request_id, (*task, index));
                         // Send only after the journal syncs, because the outcomes of the task's
                         // predecessors must be durable first.
@@ -255,13 +255,13 @@ impl Leases {
 }
 
 /// Plans the writes of a result. Writes are ordered by the master's epoch, which grows with each
-/// restart, and then by `number`.
+/// restart, and then by `sequence`.
 fn plan_writes(
     state: &DurableState,
     children: &ChildRegistry,
     task: TaskId,
     result: &ArrivingResult,
-    number: u64,
+    sequence: u64,
 ) -> Vec<OutputWrite> {
     let ran_under_foreman = foreman_peer(children, result.child).is_some();
     let mut writes = Vec::new();
@@ -278,7 +278,7 @@ fn plan_writes(
                 master: state.master,
                 task,
                 last_task: state.numbering.last_used,
-                order: (state.epoch, number),
+                order: (state.epoch, sequence),
             };
             writes.push(OutputWrite {
                 step: place

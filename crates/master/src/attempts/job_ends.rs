@@ -45,7 +45,7 @@ pub(crate) struct JobEndTracker {
     pub workers: JobEnds,
     /// Attempts whose job has ended. They wait here until their leases have ended too.
     pending: Vec<PendingInterruption>,
-    exhausted_jobs: BTreeMap<TaskId, ExhaustedJob>,
+    used_up_jobs: BTreeMap<TaskId, UsedUpJob>,
     next_check: Time,
 }
 
@@ -64,7 +64,7 @@ struct PendingInterruption {
 
 /// A task that has used up a job.
 #[derive(Clone, Copy, Debug)]
-struct ExhaustedJob {
+struct UsedUpJob {
     /// The last job that the task used up.
     job: JobEnd,
     /// The run time saved in the task's checkpoint when the job ended.
@@ -133,24 +133,24 @@ impl JobEndTracker {
 
     /// Stops tracking a task that has finished.
     pub fn remove(&mut self, task: TaskId) {
-        self.exhausted_jobs.remove(&task);
+        self.used_up_jobs.remove(&task);
     }
 
     /// Returns the job that a task has used up, if it waits for a larger one.
     pub fn outgrown_job(&self, task: TaskId) -> Option<JobEnd> {
-        let exhausted = self.exhausted_jobs.get(&task)?;
-        (exhausted.next != NextJob::Same).then_some(exhausted.job)
+        let used_up = self.used_up_jobs.get(&task)?;
+        (used_up.next != NextJob::Same).then_some(used_up.job)
     }
 
     /// Returns a warning about the first task that has used up a job and saved nothing since.
     pub fn notes<'a>(&'a self, state: &'a DurableState) -> impl Iterator<Item = NoteKind> + 'a {
-        let stalled = (self.exhausted_jobs.iter())
-            .filter(|(task, exhausted)| state.saved_time(**task) == exhausted.saved);
+        let stalled = (self.used_up_jobs.iter())
+            .filter(|(task, used_up)| state.saved_time(**task) == used_up.saved);
         stalled
             .take(1)
-            .map(|(task, exhausted)| NoteKind::OutlastsJob {
+            .map(|(task, used_up)| NoteKind::OutlastsJob {
                 task: *task,
-                job: exhausted.job,
+                job: used_up.job,
                 is_in_place: is_in_place(state, *task),
             })
     }
@@ -158,9 +158,9 @@ impl JobEndTracker {
     /// Returns when to next check the tasks that wait for larger jobs.
     pub fn deadline(&self) -> Option<Deadline> {
         let is_waiting = self
-            .exhausted_jobs
+            .used_up_jobs
             .values()
-            .any(|exhausted| exhausted.next != NextJob::Same);
+            .any(|used_up| used_up.next != NextJob::Same);
         is_waiting.then_some(Deadline {
             at: self.next_check,
             why: "a task may get no larger job",
@@ -168,13 +168,13 @@ impl JobEndTracker {
     }
 
     /// Counts a job that a task has used up, and returns the job that it gets next.
-    fn record_exhausted_job(
+    fn record_used_up_job(
         &mut self,
         state: &DurableState,
         interruption: &PendingInterruption,
     ) -> NextJob {
         let CutAttempt { task, saved, .. } = interruption.attempt;
-        let earlier = self.exhausted_jobs.get(&task);
+        let earlier = self.used_up_jobs.get(&task);
         // An earlier job counts only if it ended for the same cause and nothing was saved since.
         let earlier = earlier.filter(|earlier| {
             earlier.saved == saved && earlier.job.cause == interruption.end.cause
@@ -191,8 +191,8 @@ impl JobEndTracker {
             Some(_) => NextJob::None,
         };
         let job = interruption.end;
-        self.exhausted_jobs
-            .insert(task, ExhaustedJob { job, saved, next });
+        self.used_up_jobs
+            .insert(task, UsedUpJob { job, saved, next });
         self.next_check = Time(0);
         next
     }
@@ -209,7 +209,7 @@ impl Attempts {
         out: &mut Vec<Effect>,
     ) -> Vec<Outcome> {
         let job_ends = &mut self.queues.job_ends;
-        for frame in job_ends.workers.take_explained() {
+        for frame in job_ends.workers.take_ready_reports() {
             job_ends.add(frame);
         }
         let mut outcomes = Vec::new();
@@ -228,7 +228,7 @@ impl Attempts {
                 outcomes.extend(self.handle_interrupted_attempt(now, journal, &interruption, out));
             }
         }
-        outcomes.extend(self.check_exhausted_jobs(now, journal.state(), pools));
+        outcomes.extend(self.check_used_up_jobs(now, journal.state(), pools));
         outcomes
     }
 
@@ -273,10 +273,9 @@ impl Attempts {
                 });
                 return None;
             }
-            JobEndCause::TimeLimit | JobEndCause::Memory => self
-                .queues
-                .job_ends
-                .record_exhausted_job(state, interruption),
+            JobEndCause::TimeLimit | JobEndCause::Memory => {
+                self.queues.job_ends.record_used_up_job(state, interruption)
+            }
         };
         self.require_job(state, task, end, next);
         // The task may already have restarted in another job of the same size. Cancel that attempt
@@ -294,41 +293,40 @@ impl Attempts {
 
     /// Lets tasks retry in a job of the same size if their pools cannot start a larger job. Returns
     /// the outcomes of the tasks that have no tries left.
-    fn check_exhausted_jobs(
+    fn check_used_up_jobs(
         &mut self,
         now: Time,
         state: &DurableState,
         pools: &PoolTracker,
     ) -> Vec<Outcome> {
         let job_ends = &mut self.queues.job_ends;
-        if job_ends.exhausted_jobs.is_empty() || now < job_ends.next_check {
+        if job_ends.used_up_jobs.is_empty() || now < job_ends.next_check {
             return Vec::new();
         }
         job_ends.next_check = now + CHECK_INTERVAL;
         let mut outcomes = Vec::new();
-        for (task, exhausted) in job_ends.exhausted_jobs.clone() {
+        for (task, used_up) in job_ends.used_up_jobs.clone() {
             let (key, sched) = (state.key(task), &mut self.leases.sched);
             let Some(kind) = sched
                 .kind_of_waiting(key)
-                .filter(|_| exhausted.next != NextJob::Same)
+                .filter(|_| used_up.next != NextJob::Same)
             else {
                 continue;
             };
-            if exhausted.next != NextJob::None && sched.can_run(key) {
+            if used_up.next != NextJob::None && sched.can_run(key) {
                 continue;
             }
             let pools_refuse =
                 || (pools.notes().iter()).any(|note| note.tasks.is_some() && note.concerns(&kind));
-            if exhausted.next != NextJob::Requested {
+            if used_up.next != NextJob::Requested {
                 sched.forget(key);
                 let attempts = self.leases.tasks.or_default(task).begun_attempts();
-                let kind = OutcomeKind::GivenUp(Failure::OutlastsJobs(exhausted.job));
+                let kind = OutcomeKind::GivenUp(Failure::OutlastsJobs(used_up.job));
                 outcomes.push(outcome_without_site(task, kind, attempts));
             } else if pools_refuse() {
                 let next = NextJob::Same;
-                (self.queues.job_ends.exhausted_jobs)
-                    .insert(task, ExhaustedJob { next, ..exhausted });
-                self.require_job(state, task, exhausted.job, next);
+                (self.queues.job_ends.used_up_jobs).insert(task, UsedUpJob { next, ..used_up });
+                self.require_job(state, task, used_up.job, next);
             }
         }
         outcomes

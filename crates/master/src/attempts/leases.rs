@@ -129,7 +129,7 @@ impl Leases {
             let state = journal.state();
             // Withdraw successors that are leased ahead, because they depend on an earlier attempt.
             self.withdraw_successors(state, task);
-            if dependents.is_awaited(task) {
+            if dependents.is_watched(task) {
                 self.ahead.check_successors_of(task);
             }
             let Some(open_task) = state.open.get(&task) else {
@@ -142,7 +142,8 @@ impl Leases {
             self.counts.add_lease();
             self.history
                 .add(now, task, TaskEvent::Leased(attempt_no, child));
-            let assigned = self.assigned(variants, state.attempt(task, attempt_no), open_task);
+            let assigned =
+                self.build_assigned(variants, state.attempt(task, attempt_no), open_task);
             batches.entry(child).or_default().push(assigned);
         }
         for (child, tasks) in batches {
@@ -154,7 +155,7 @@ impl Leases {
     }
 
     /// Returns what a child needs to run an attempt at a leased task.
-    pub(super) fn assigned(
+    pub(super) fn build_assigned(
         &self,
         variants: &Variants,
         attempt: AttemptId,
@@ -323,7 +324,7 @@ impl Leases {
     /// Cleans up after a result has been downloaded or is no longer wanted.
     pub(super) fn end_arrival(&mut self, attempt: AttemptId, result: &ArrivingResult) {
         let key = attempt.key;
-        if let Some(speculative_child) = self.sched.end_speculative_run(key)
+        if let Some(speculative_child) = self.sched.end_speculative_copy(key)
             && let Some(link) = self.children.link_of(speculative_child)
         {
             self.outbox.cancel(link, attempt);

@@ -39,7 +39,7 @@ pub(crate) struct LiveTask {
     /// Attempts that were lost in this epoch.
     pub losses: u32,
     /// The workers that ended abruptly while they held this task.
-    pub worker_ends: WorkerDeaths,
+    pub worker_deaths: WorkerDeaths,
     /// The last attempt that was aborted for being too slow, or whose result was acknowledged. If a
     /// child reports that it still runs this attempt, the attempt does not become the task's lease
     /// again.
@@ -119,7 +119,7 @@ impl LiveTasks {
     /// Returns whether an attempt that a child reports is plausible. The master must have created
     /// the attempt, and the task's inputs must not have changed since. The check is looser for
     /// earlier epochs, whose attempt counts are not known.
-    pub fn may_exist(&self, state: &DurableState, attempt: AttemptId) -> bool {
+    pub fn is_plausible(&self, state: &DurableState, attempt: AttemptId) -> bool {
         let AttemptId { key, attempt_no } = attempt;
         // `state.outdated` has the last attempt that used the task's old inputs.
         let outdated = state.outdated.get(&key.task);
@@ -155,7 +155,7 @@ impl LiveTasks {
 
     /// Returns whether all open predecessors of a task have reported success.
     pub fn have_predecessors_succeeded(&self, state: &DurableState, task: TaskId) -> bool {
-        let mut predecessors = state.awaited_by(task).iter();
+        let mut predecessors = state.open_predecessors_of(task).iter();
         predecessors.all(|predecessor| self.reported_success(*predecessor) == Some(true))
     }
 
@@ -186,7 +186,7 @@ impl LiveTasks {
     /// result is acknowledged. A disconnected child may still be running a copy of the attempt, and
     /// that copy must not become the task's lease.
     pub(super) fn close_attempt(&mut self, state: &DurableState, attempt: AttemptId) {
-        if self.may_exist(state, attempt)
+        if self.is_plausible(state, attempt)
             && let Some(live) = self.get_mut(attempt.key.task)
             && matches!(live.stage, TaskStage::Ready)
         {

@@ -40,14 +40,14 @@ impl Attempts {
                 .filter(is_worker_loss)
                 .map(|report| report.task),
         );
-        self.queues.suspects.note_worker_end(tasks, lost);
+        self.queues.suspects.note_worker_death(tasks, lost);
     }
 
     /// Notes that a worker has ended abruptly while it had these tasks.
     pub fn note_worker_end(&mut self, held: impl IntoIterator<Item = TaskId>) {
         self.queues
             .suspects
-            .note_worker_end(&mut self.leases.tasks, held);
+            .note_worker_death(&mut self.leases.tasks, held);
     }
 
     /// Keeps a leased task away from a child whose disk is too small. The caller ends the attempt.
@@ -114,7 +114,7 @@ impl Attempts {
         live.losses += u32::from(loss.is_charged());
         let attempts = live.begun_attempts();
         // Give up on a task that was lost too often, or that evidently crashes its workers.
-        let should_give_up = live.losses >= LOSSES_PER_TASK_MAX || live.worker_ends.is_to_blame();
+        let should_give_up = live.losses >= LOSSES_PER_TASK_MAX || live.worker_deaths.is_to_blame();
         let (attempt_no, child) = leases.end_stage(state, task, stage)?;
         if loss == Loss::NotServed {
             leases.sched.exclude(child, key);

@@ -38,7 +38,7 @@ pub(crate) struct Queues {
     /// Tasks that were interrupted because their worker's batch job ended.
     pub job_ends: JobEndTracker,
     /// Tasks that are ready to run but that a user has put on hold.
-    pub held: TaskSet,
+    pub held_by_user: TaskSet,
     pub(super) second_tries: SecondTries,
     pub(super) recovery: Option<RecoveryWait>,
     pub(super) suspects: Suspects,
@@ -54,7 +54,7 @@ impl Queues {
             variants: Variants::new(numbers),
             classes: TemplateClasses::default(),
             job_ends: JobEndTracker::default(),
-            held: TaskSet::default(),
+            held_by_user: TaskSet::default(),
             second_tries: SecondTries::default(),
             recovery: None,
             suspects: Suspects::default(),
@@ -156,7 +156,7 @@ impl Queues {
         avoid: Option<ChildId>,
     ) {
         if state.held.contains(task) {
-            self.held.insert(task);
+            self.held_by_user.insert(task);
         } else if let Some(class) = self.class_for(state, leases, task) {
             leases.sched.enqueue(state.key(task), class, avoid);
         }
@@ -225,9 +225,9 @@ impl Queues {
         };
         let workers = self.workers(&leases.sched, &leases.children);
         for (origin, resources) in self.variants.choose_allocations(state, workers, &category) {
-            // `origin` is a template as submitted. `first` returns the variant for its tasks' first
+            // `origin` is a template as submitted. `for_first_attempt` returns the variant for its tasks' first
             // attempts.
-            let old_class = self.classes.get(self.variants.first(origin));
+            let old_class = self.classes.get(self.variants.for_first_attempt(origin));
             if let Some(first_variant) =
                 self.variants.set_first_allocation(state, origin, resources)
                 && let (Some(from), Some(to)) = (
@@ -271,7 +271,7 @@ impl Queues {
             if state.is_dependent(task) {
                 leases.ahead.add_candidate(task);
             } else if leases.tasks.holder_of(task).is_none()
-                && awaited_outputs.input_of(state, task).is_none()
+                && awaited_outputs.awaited_input_of(state, task).is_none()
             {
                 self.enqueue(state, leases, task, avoid);
                 leases

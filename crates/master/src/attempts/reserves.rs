@@ -60,14 +60,14 @@ struct ReserveSite {
     /// When the link was lost. It is `None` once the reserve is reconciled with a new inventory.
     absent_since: Option<Time>,
     /// The reserve size and limits that the site requests.
-    offer: Option<ReserveOffer>,
+    requested: Option<ReserveOffer>,
     /// The entries that the site's inventory has listed so far.
     inventory_entries: BTreeSet<(TaskId, AttemptNo)>,
     /// Whether the site was last told that it may hold a reserve. `None` until it is told on this
     /// link.
     sent_enabled: Option<bool>,
     /// Withdrawals to send on the next tick.
-    withdrawn: Vec<TaskId>,
+    pending_withdrawals: Vec<TaskId>,
     /// Whether the site has reported a lost attempt that the master has not confirmed yet.
     has_unconfirmed_loss: bool,
     /// The number of failed tasks of each command that has `--max-fails`, as last sent to the site
@@ -152,7 +152,7 @@ impl Reserves {
     /// Stores the reserve size and limits that the foreman at `link` requests.
     pub fn set_offer(&mut self, link: LinkId, offer: Option<&ReserveOffer>) {
         if let Some((_, site)) = self.site_at(link) {
-            site.offer = offer.cloned();
+            site.requested = offer.cloned();
             self.request_plan();
         }
     }
@@ -190,7 +190,7 @@ impl Reserves {
             .reserves
             .held_by(foreman)
             .partition(|entry| site.inventory_entries.remove(entry));
-        site.withdrawn = std::mem::take(&mut site.inventory_entries)
+        site.pending_withdrawals = std::mem::take(&mut site.inventory_entries)
             .into_iter()
             .map(|(task, _)| task)
             .collect();
@@ -241,7 +241,7 @@ impl Reserves {
             && self.entries_to_remove.insert(task)
             && let Some(site) = self.sites.get_mut(&*entry.holder)
         {
-            site.withdrawn.push(task);
+            site.pending_withdrawals.push(task);
         }
     }
 
@@ -333,7 +333,7 @@ impl Reserves {
             _ if site.connection.is_none() => ReserveState::Disconnected,
             ReservePolicy::SwitchedOff => ReserveState::SwitchedOff,
             ReservePolicy::NotDurable => ReserveState::NotDurable,
-            ReservePolicy::Give if site.offer.is_none() => ReserveState::NoRule,
+            ReservePolicy::Give if site.requested.is_none() => ReserveState::NoRule,
             ReservePolicy::Give if self.suspended_until.is_some() => ReserveState::SwitchedOff,
             ReservePolicy::Give
                 if drained.contains(&foreman.site) || drained.contains(&foreman.name) =>

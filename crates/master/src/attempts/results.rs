@@ -78,7 +78,7 @@ impl Leases {
         self.end_other_run(state, run);
         let is_late = !self.tasks.is_leased(attempt, run.child);
         judge(RunFacts {
-            end: end_of_run(state, attempt, &run.ran),
+            end: classify_run(state, attempt, &run.ran),
             is_dependent: state.is_dependent(task),
             has_valid_basis: state.accepts_basis(task, attempt.attempt_no, run.ran.basis),
             late: is_late.then(|| late_facts(now, state, &self.tasks, run)),
@@ -170,8 +170,9 @@ impl Leases {
         self.children.hold_without_slot(child, key);
         self.history
             .add(now, key.task, TaskEvent::Arriving(attempt_no));
-        let described = state.task_with_template(key.task);
-        let urgency = Urgency::of(described.map_or(0, |(template, _)| template.policy.priority));
+        let with_template = state.task_with_template(key.task);
+        let urgency =
+            Urgency::of(with_template.map_or(0, |(template, _)| template.policy.priority));
         for (digest, bytes) in files {
             let (file, fetches) = (FileRef { digest, bytes }, &mut self.arrivals.fetches);
             fetches.start(link, file, urgency, Some(key.task), out);
@@ -181,25 +182,25 @@ impl Leases {
     /// Cancels every other attempt at a task, because a result of `attempt` is arriving. Keeps the task's counters.
     fn replace_attempt(&mut self, state: &DurableState, attempt: AttemptId) {
         let task = attempt.key.task;
-        let live = self.tasks.get(task);
-        let counters = live.map_or_else(LiveTask::default, |live| LiveTask {
-            attempts: live.attempts,
-            outdated_attempts: live.outdated_attempts,
-            outdated_cores_milli: live.outdated_cores_milli,
-            returned: live.returned,
-            site_runs: live.site_runs,
-            unsaved_restarts: live.unsaved_restarts,
-            losses: live.losses,
-            variant: live.variant,
+        let task_state = self.tasks.get(task);
+        let counters = task_state.map_or_else(LiveTask::default, |task_state| LiveTask {
+            attempts: task_state.attempts,
+            outdated_attempts: task_state.outdated_attempts,
+            outdated_cores_milli: task_state.outdated_cores_milli,
+            returned: task_state.returned,
+            site_runs: task_state.site_runs,
+            unsaved_restarts: task_state.unsaved_restarts,
+            losses: task_state.losses,
+            variant: task_state.variant,
             ..LiveTask::default()
         });
-        let is_repeated = matches!(
-            live.map(|live| &live.stage),
+        let is_reported_again = matches!(
+            task_state.map(|task_state| &task_state.stage),
             Some(TaskStage::Arriving { attempt_no, .. }) if *attempt_no == attempt.attempt_no
         );
         // If the same result is reported again, reset its download without cancelling it at the
         // child.
-        if !is_repeated {
+        if !is_reported_again {
             self.cancel_attempt(state, task);
         } else if let Some(LiveTask {
             stage: TaskStage::Arriving { result, .. },
@@ -214,7 +215,11 @@ impl Leases {
     /// Notes that a file from `link` is stored. Returns whether the result of `task` was missing
     /// it.
     pub fn add_arrived_file(&mut self, link: LinkId, digest: Digest, task: TaskId) -> bool {
-        match self.tasks.get_mut(task).map(|live| &mut live.stage) {
+        match self
+            .tasks
+            .get_mut(task)
+            .map(|task_state| &mut task_state.stage)
+        {
             Some(TaskStage::Arriving { result, .. }) => {
                 result.link == link && result.missing.remove(&digest)
             }
@@ -299,8 +304,8 @@ impl Attempts {
         if result.missing.is_empty() {
             leases.sched.finish_upload(state.key(task));
         }
-        let is_linked = leases.children.link_of(result.child) == Some(result.link);
-        if !result.missing.is_empty() || state.is_dependent(task) || !is_linked {
+        let is_same_link = leases.children.link_of(result.child) == Some(result.link);
+        if !result.missing.is_empty() || state.is_dependent(task) || !is_same_link {
             return None;
         }
         let attempt = state.attempt(task, *attempt_no);
@@ -356,7 +361,7 @@ impl Attempts {
             // reason why it cannot continue becomes the run's result.
             Arc::make_mut(&mut run.ran).result = Err(continued.err()?);
         }
-        if run.ran.result.is_err() && self.repeat_failed(now, journal, run, out) {
+        if run.ran.result.is_err() && self.requeue_failed(now, journal, run, out) {
             self.leases.tasks.close_attempt(journal.state(), attempt);
             return None;
         }
@@ -381,7 +386,7 @@ impl Attempts {
 
     /// Requeues a failed task, either with more resources (a second try) or as an ordinary retry.
     /// Returns whether it was requeued.
-    fn repeat_failed(
+    fn requeue_failed(
         &mut self,
         now: Time,
         journal: &mut MasterJournal,
@@ -408,7 +413,7 @@ impl Attempts {
         } else {
             self.queues.plan_second_try(journal.state(), leases, run)
         };
-        let (event, cause, avoid) = if let Some(event) = second_try {
+        let (event, cause, child_to_avoid) = if let Some(event) = second_try {
             (event, "too_little", None)
         } else if (has_retries || is_already_counted) && run.ran.result != Err(Failure::Cancelled) {
             if !is_already_counted {
@@ -426,7 +431,8 @@ impl Attempts {
         // Dequeue the task first. After a late result, it may still be queued with the resources
         // that proved too small.
         leases.sched.remove(run.attempt.key);
-        self.queues.requeue(journal.state(), leases, task, avoid);
+        self.queues
+            .requeue(journal.state(), leases, task, child_to_avoid);
         true
     }
 
@@ -440,7 +446,7 @@ impl Attempts {
             self.queues.suspects.note_success();
         }
         self.queues.job_ends.remove(outcome.task);
-        self.queues.held.remove(outcome.task);
+        self.queues.held_by_user.remove(outcome.task);
         self.leases.tasks.remove(outcome.task);
         self.leases.refused.remove(outcome.task);
         self.leases.reserves.withdraw(state, outcome.task);
@@ -465,7 +471,7 @@ fn files_to_fetch(
 }
 
 /// Classifies a run as a success, a failure, or one of the kinds of missing input.
-fn end_of_run(state: &DurableState, attempt: AttemptId, run_result: &RunResult) -> RunEnd {
+fn classify_run(state: &DurableState, attempt: AttemptId, run_result: &RunResult) -> RunEnd {
     let task = attempt.key.task;
     let is_outdated = || {
         attempt.attempt_no.epoch < state.epoch
@@ -512,7 +518,7 @@ fn late_facts(now: Time, state: &DurableState, tasks: &LiveTasks, run: &Reported
         Some(TaskStage::Arriving { result, .. }) if !is_behind(&result.ran) => Rival::OtherResult,
         Some(_) => Rival::UnfinishedWork,
     };
-    let may_exist = state.open.contains_key(&task) && tasks.may_exist(state, attempt);
+    let may_exist = state.open.contains_key(&task) && tasks.is_plausible(state, attempt);
     LateFacts {
         may_exist,
         is_held_elsewhere: tasks.holder_of(task).is_some_and(|holder| holder != child),

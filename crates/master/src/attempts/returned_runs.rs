@@ -39,24 +39,24 @@ impl RefusedAttempts {
     }
 }
 
-/// Returns whether `held`, an attempt that a reconnected child still runs, should replace the
+/// Returns whether `reported`, an attempt that a reconnected child still runs, should replace the
 /// leased attempt.
 pub(crate) fn should_replace_lease(
     now: Time,
     state: &DurableState,
     leases: &Leases,
-    held: &HeldAttempt,
+    reported: &HeldAttempt,
 ) -> bool {
-    let task = held.attempt.key.task;
+    let task = reported.attempt.key.task;
     let Some((attempt_no, child)) = leases.tasks.lease_of(task) else {
         return false;
     };
     // Another child reports the leased attempt, and the lease holder is disconnected. This means
     // that the attempt's worker has moved to another foreman.
     let has_moved =
-        attempt_no == held.attempt.attempt_no && leases.children.link_of(child).is_none();
-    let is_preferred = has_moved || held.run_time > run_time(now, state, &leases.tasks, task);
-    is_preferred && held.run_time > Span::ZERO && !leases.stopping.contains(task)
+        attempt_no == reported.attempt.attempt_no && leases.children.link_of(child).is_none();
+    let is_preferred = has_moved || reported.run_time > run_time(now, state, &leases.tasks, task);
+    is_preferred && reported.run_time > Span::ZERO && !leases.stopping.contains(task)
 }
 
 /// Returns whether `run`, the result of an attempt that has lost its lease, brings a better

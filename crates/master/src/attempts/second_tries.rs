@@ -81,9 +81,9 @@ impl SecondTries {
             // eligible at all. In these cases, allow one try even though no larger worker is known.
             let may_get_larger_worker = largest_available == 0 || workers.may_return;
             let earlier = self.tasks.get(&task);
-            let is_repeated = earlier
+            let has_tried_same_amount = earlier
                 .is_some_and(|earlier| (earlier.resource, earlier.had) == (resource, previous));
-            if largest_available <= previous && (!may_get_larger_worker || is_repeated) {
+            if largest_available <= previous && (!may_get_larger_worker || has_tried_same_amount) {
                 return None;
             }
             self.tasks.insert(
@@ -145,8 +145,10 @@ fn granted_amount(
 ) -> Option<u64> {
     let AttemptId { key, attempt_no } = attempt;
     let live = tasks.get(key.task)?;
-    let is_last = (attempt_no.epoch, attempt_no.n) == (state.epoch, live.attempts);
-    let mut resources = variants.get(live.variant.filter(|_| is_last)?)?.resources;
+    let is_latest_attempt = (attempt_no.epoch, attempt_no.n) == (state.epoch, live.attempts);
+    let mut resources = variants
+        .get(live.variant.filter(|_| is_latest_attempt)?)?
+        .resources;
     growable_amount(&mut resources, resource).copied()
 }
 

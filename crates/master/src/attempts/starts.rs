@@ -40,8 +40,12 @@ pub(crate) struct Start {
 impl Start {
     /// Chooses the identifiers for a master that starts from `state`.
     pub fn new(now: Time, config: &MasterConfig, state: &DurableState) -> Start {
-        let is_new = state.epoch == Epoch(0);
-        let master = if is_new { config.new_id } else { state.master };
+        let is_first_start = state.epoch == Epoch(0);
+        let master = if is_first_start {
+            config.new_id
+        } else {
+            state.master
+        };
         let epoch = match config.take_over {
             Some(replaced_epoch) => {
                 take_over_epoch(state.epoch.max(replaced_epoch), config.wall.ms)
@@ -55,7 +59,7 @@ impl Start {
                 .location
                 .is_some_and(|location| location != config.location);
         let mut rng = Rng::new(config.seed).fork(epoch.0.into());
-        let (skipped_tasks, skipped_templates) = if is_new {
+        let (skipped_tasks, skipped_templates) = if is_first_start {
             (0, 0)
         } else if has_moved || config.take_over.is_some() {
             // Skip between about 17 million and 2 billion template numbers.

@@ -49,25 +49,27 @@ impl Leases {
     ) {
         let (state, task, child) = (journal.state(), placement.key.task, placement.child);
         let open_task = state.open.get(&task);
-        let is_ahead = open_task.is_some_and(|open_task| open_task.body.lease_ahead().is_some());
+        let was_leased_ahead =
+            open_task.is_some_and(|open_task| open_task.body.lease_ahead().is_some());
         // Do not speculate on a task whose predecessors (the tasks that it depends on) are
         // unfinished, because only their site has its inputs.
         //
-        // A task that was leased before its predecessors finished (`is_ahead`) needs a child that
+        // A task that was leased before its predecessors finished (`was_leased_ahead`) needs a child that
         // reports which predecessor results the task used. Children of older releases do not report
         // that.
         if state.is_dependent(task)
-            || self.is_result_in_use(state, placement.key)
-            || is_ahead && !self.sched.is_capable(child, Capabilities::LEASES_AHEAD)
+            || self.must_keep_result(state, placement.key)
+            || was_leased_ahead && !self.sched.is_capable(child, Capabilities::LEASES_AHEAD)
         {
-            self.sched.end_speculative_run(placement.key);
+            self.sched.end_speculative_copy(placement.key);
             return;
         }
-        if let (Some(live), Some(open_task)) = (self.tasks.get_mut(task), open_task)
-            && let Some((attempt_no, _)) = live.stage.attempt()
+        if let (Some(task_state), Some(open_task)) = (self.tasks.get_mut(task), open_task)
+            && let Some((attempt_no, _)) = task_state.stage.attempt()
         {
-            live.speculative_clock = RunClock::start(now, open_task.body.saved_time());
-            let assigned = self.assigned(variants, state.attempt(task, attempt_no), open_task);
+            task_state.speculative_clock = RunClock::start(now, open_task.body.saved_time());
+            let assigned =
+                self.build_assigned(variants, state.attempt(task, attempt_no), open_task);
             self.counts.add_lease();
             self.history
                 .add(now, task, TaskEvent::SpeculativeRun(attempt_no, child));
@@ -78,7 +80,7 @@ impl Leases {
     /// Returns whether the original run is uploading a result that a speculative run must not
     /// replace. This applies to a failure, and to a result that dependent tasks at the same site
     /// may already be using.
-    fn is_result_in_use(&self, state: &DurableState, key: TaskKey) -> bool {
+    fn must_keep_result(&self, state: &DurableState, key: TaskKey) -> bool {
         matches!(self.tasks.stage_of(key.task), Some(TaskStage::Arriving { result, .. })
             if result.ran.result.is_err() || state.successors_of(key.task).next().is_some())
     }
@@ -100,7 +102,7 @@ impl Leases {
             // succeeded and is uploading. That result stays if the speculative run failed, or if
             // other tasks may be using it.
             let original_succeeded = self.sched.child_of(key).is_none();
-            if original_succeeded && (run.ran.result.is_err() || self.is_result_in_use(state, key))
+            if original_succeeded && (run.ran.result.is_err() || self.must_keep_result(state, key))
             {
                 return self.end_speculative_run(key);
             }
@@ -131,7 +133,7 @@ impl Leases {
 
     /// Ends the speculative run of a task, if there is one.
     pub(super) fn end_speculative_run(&mut self, key: TaskKey) {
-        if let Some(child) = self.sched.end_speculative_run(key) {
+        if let Some(child) = self.sched.end_speculative_copy(key) {
             self.cancel_at(child, key);
         }
     }
@@ -148,12 +150,15 @@ impl Leases {
 
     fn promote_speculative_run(&mut self, key: TaskKey) {
         let speculative_child = self.sched.end_original_lease(key);
-        if let Some(live) = self.tasks.get_mut(key.task)
-            && let (Some(child), Some((attempt_no, _))) = (speculative_child, live.stage.attempt())
+        if let Some(task_state) = self.tasks.get_mut(key.task)
+            && let (Some(child), Some((attempt_no, _))) =
+                (speculative_child, task_state.stage.attempt())
         {
-            live.clock = live.speculative_clock;
-            let old_stage =
-                std::mem::replace(&mut live.stage, TaskStage::Leased { attempt_no, child });
+            task_state.clock = task_state.speculative_clock;
+            let old_stage = std::mem::replace(
+                &mut task_state.stage,
+                TaskStage::Leased { attempt_no, child },
+            );
             if let TaskStage::Arriving { result, .. } = old_stage {
                 self.end_arrival(AttemptId { key, attempt_no }, &result);
             }

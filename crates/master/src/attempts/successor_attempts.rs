@@ -84,7 +84,7 @@ impl Leases {
         let stage = self
             .tasks
             .get_mut(task)
-            .map(|live| std::mem::take(&mut live.stage));
+            .map(|task_state| std::mem::take(&mut task_state.stage));
         let Some((attempt_no, child)) = stage.and_then(|stage| self.end_stage(state, task, stage))
         else {
             return false;
@@ -103,20 +103,20 @@ impl Attempts {
     /// *recall*: a request to return these tasks unless they have started.
     pub fn start_successors(&mut self, now: Time, journal: &MasterJournal, out: &mut Vec<Effect>) {
         let state = journal.state();
-        let mut surplus: BTreeMap<ChildId, Vec<TaskId>> = BTreeMap::new();
+        let mut to_recall: BTreeMap<ChildId, Vec<TaskId>> = BTreeMap::new();
         for task in self.leases.ahead.take_starting() {
             if self.leases.tasks.have_predecessors_succeeded(state, task)
                 && let Some(child) = self.promote_lease_ahead(now, journal, task, out)
                 && self.leases.sched.is_oversubscribed(child)
             {
-                surplus.entry(child).or_default().push(task);
+                to_recall.entry(child).or_default().push(task);
             }
         }
         let leases = &mut self.leases;
-        if surplus.is_empty() || !leases.ahead.begin_recall(now) {
+        if to_recall.is_empty() || !leases.ahead.begin_recall(now) {
             return;
         }
-        for (child, tasks) in surplus {
+        for (child, tasks) in to_recall {
             // A recall helps only if another task wants the slot, or another slot is free.
             let is_recall_useful = leases.sched.waiting_priority(child).is_some()
                 || leases.sched.has_free_slot_for(state.key(tasks[0]));
@@ -140,9 +140,9 @@ impl Attempts {
             return None;
         };
         let (class, key) = (self.queues.class_for(state, leases, task)?, state.key(task));
-        let live = leases.tasks.or_default(task);
-        live.stage = TaskStage::Leased { attempt_no, child };
-        live.clock = RunClock::start(now, Span::ZERO);
+        let task_state = leases.tasks.or_default(task);
+        task_state.stage = TaskStage::Leased { attempt_no, child };
+        task_state.clock = RunClock::start(now, Span::ZERO);
         leases.ahead.remove(task, child);
         leases.ahead.check_successors_of(task);
         leases.children.release_without_slot(child, key);
@@ -181,10 +181,10 @@ impl Attempts {
     /// Takes back an attempt that was leased ahead and has not begun.
     pub(super) fn take_back_successor(&mut self, now: Time, state: &DurableState, task: TaskId) {
         let leases = &mut self.leases;
-        let Some(live) = leases.tasks.get_mut(task) else {
+        let Some(task_state) = leases.tasks.get_mut(task) else {
             return;
         };
-        let stage = std::mem::take(&mut live.stage);
+        let stage = std::mem::take(&mut task_state.stage);
         let had_slot = matches!(stage, TaskStage::Leased { .. });
         let Some((attempt_no, _)) = leases.end_stage(state, task, stage) else {
             return;

@@ -75,7 +75,7 @@ impl WorkerDeaths {
 
 impl Suspects {
     /// Records that a worker died while it held these tasks.
-    pub(super) fn note_worker_end(
+    pub(super) fn note_worker_death(
         &mut self,
         live_tasks: &mut LiveTasks,
         tasks: impl IntoIterator<Item = TaskId>,
@@ -87,8 +87,8 @@ impl Suspects {
             let Some(live) = live_tasks.get_mut(task) else {
                 continue;
             };
-            let is_alone = current == Some(task);
-            let deaths = &mut live.worker_ends;
+            let is_isolated = current == Some(task);
+            let deaths = &mut live.worker_deaths;
             if deaths.count == 0 {
                 deaths.before = deaths_before;
             }
@@ -96,9 +96,9 @@ impl Suspects {
             if deaths.count == SUSPECT_DEATHS_MIN {
                 deaths.suspected_at = self.total_deaths;
             }
-            if is_alone && self.deaths_at_last_success >= deaths.suspected_at {
+            if is_isolated && self.deaths_at_last_success >= deaths.suspected_at {
                 deaths.alone = deaths.alone.saturating_add(1);
-            } else if is_alone && !self.waiting.is_empty() {
+            } else if is_isolated && !self.waiting.is_empty() {
                 // Let another suspect run first, to find out whether any task can succeed.
                 (self.current, self.is_next_due) = (None, true);
             }
@@ -118,7 +118,7 @@ impl Suspects {
         task: TaskId,
         avoid: Option<ChildId>,
     ) -> bool {
-        let deaths = live_tasks.get(task).map(|live| live.worker_ends);
+        let deaths = live_tasks.get(task).map(|live| live.worker_deaths);
         if !deaths.is_some_and(|deaths| deaths.is_suspect(self.total_deaths)) {
             return false;
         }

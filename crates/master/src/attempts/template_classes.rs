@@ -36,12 +36,12 @@ impl TemplateClasses {
         sched: &mut Scheduler,
         template: TemplateId,
     ) -> Option<ClassId> {
-        let template = variants.first(template);
+        let template = variants.for_first_attempt(template);
         if let Some(class) = self.get(template) {
             return Some(class);
         }
-        let shared = state.templates.get(&template);
-        let definition = shared.map(|shared| &shared.template);
+        let journaled = state.templates.get(&template);
+        let definition = journaled.map(|journaled| &journaled.template);
         let definition = definition.or_else(|| variants.get(template))?;
         let project_resources = sched.project_resources();
         let mut spec = ClassSpec::of(

@@ -22,13 +22,13 @@ impl Attempts {
     /// `outdated_attempts`. `old_template` has the task's options before the change. The master's
     /// own adjustments to those options, such as extra memory, are dropped.
     pub fn mark_outdated(&mut self, state: &DurableState, task: TaskId, old_template: &Template) {
-        let Some(live) = self.leases.tasks.get_mut(task) else {
+        let Some(task_state) = self.leases.tasks.get_mut(task) else {
             return;
         };
-        if live.outdated_attempts < live.attempts {
-            live.outdated_cores_milli = old_template.resources.cores_milli;
+        if task_state.outdated_attempts < task_state.attempts {
+            task_state.outdated_cores_milli = old_template.resources.cores_milli;
         }
-        (live.variant, live.outdated_attempts) = (None, live.attempts);
+        (task_state.variant, task_state.outdated_attempts) = (None, task_state.attempts);
         self.queues.job_ends.remove(task);
         if state
             .task_with_template(task)
@@ -39,7 +39,7 @@ impl Attempts {
     }
 
     /// Applies a recorded change to a task's queue or lease. Returns the disconnected site that has the task, if any.
-    pub fn follow_update(&mut self, state: &DurableState, task: TaskId) -> Option<String> {
+    pub fn apply_task_update(&mut self, state: &DurableState, task: TaskId) -> Option<String> {
         let (Attempts { leases, queues }, key) = (self, state.key(task));
         if let Some((attempt_no, child)) = leases.tasks.stage_of(task).and_then(TaskStage::attempt)
         {
@@ -55,19 +55,19 @@ impl Attempts {
         }
         // If the task is in a disconnected site's reserve, leave it there, because that site may be
         // running it. The placement hint then makes the scheduler lease other tasks first.
-        let absent_site = leases.reserves.absent_holder(state, task);
+        let disconnected_site = leases.reserves.absent_holder(state, task);
         leases.sched.set_reserve_hint(key, None);
-        if queues.held.remove(task) || leases.sched.is_queued(key) {
+        if queues.held_by_user.remove(task) || leases.sched.is_queued(key) {
             leases.sched.remove(key);
             queues.enqueue(state, leases, task, None);
         }
-        match absent_site {
+        match disconnected_site {
             Some(_) => leases
                 .reserves
                 .set_placement_hint(state, &mut leases.sched, task),
             None => leases.reserves.withdraw(state, task),
         }
-        absent_site
+        disconnected_site
     }
 }
 
@@ -106,12 +106,13 @@ impl Leases {
 
     /// Records in a result how many cores its attempt had, if the task's request has changed since.
     pub(super) fn note_old_cores(&self, state: &DurableState, run: &mut ReportedRun) {
-        if let Some(live) = self.tasks.get(run.task())
-            && run.attempt.attempt_no.n == live.outdated_attempts
+        if let Some(task_state) = self.tasks.get(run.task())
+            && run.attempt.attempt_no.n == task_state.outdated_attempts
             && let Some((template, _)) = state.task_with_template(run.task())
-            && template.resources.cores_milli != live.outdated_cores_milli
+            && template.resources.cores_milli != task_state.outdated_cores_milli
         {
-            std::sync::Arc::make_mut(&mut run.ran).measured.cores_milli = live.outdated_cores_milli;
+            std::sync::Arc::make_mut(&mut run.ran).measured.cores_milli =
+                task_state.outdated_cores_milli;
         }
     }
 
@@ -126,14 +127,14 @@ impl Leases {
             && match run.ran.result {
                 Err(Failure::TimeLimit) => {
                     // Earlier attempts may have used part of the time limit.
-                    let charged = open_task
+                    let time_used = open_task
                         .body
                         .checkpoint()
                         .map_or(Span::ZERO, |saved| saved.charged_time);
                     template
                         .policy
                         .wall_max
-                        .is_none_or(|limit| charged + run.ran.measured.wall < limit)
+                        .is_none_or(|limit| time_used + run.ran.measured.wall < limit)
                 }
                 Err(Failure::Exhausted {
                     resource: Resource::Memory,
@@ -158,7 +159,7 @@ impl Leases {
             n: self
                 .tasks
                 .get(task)
-                .map_or(0, |live| live.outdated_attempts),
+                .map_or(0, |task_state| task_state.outdated_attempts),
         };
         attempt_no <= last_outdated
             && state

@@ -113,7 +113,7 @@ impl Variants {
     }
 
     /// Returns the variant for first attempts with a submitted template, or the template itself.
-    pub fn first(&self, template: TemplateId) -> TemplateId {
+    pub fn for_first_attempt(&self, template: TemplateId) -> TemplateId {
         self.for_first_attempts
             .get(&template)
             .copied()
@@ -129,7 +129,7 @@ impl Variants {
     ) -> Option<TemplateId> {
         let open_task = state.open.get(&task)?;
         let (origin, task_variant) = (open_task.template, tasks.variant_of(task));
-        let has_pack = open_task
+        let has_archive = open_task
             .body
             .made_inputs()
             .iter()
@@ -142,7 +142,7 @@ impl Variants {
         // tasks. They need a capability for a very large task description (`weight` is its size in
         // bytes), for archives, and for overlays.
         let mut needs = Capabilities::of_weight(submitted.weight() + open_task.body.weight());
-        if has_pack {
+        if has_archive {
             needs = needs | Capabilities::PACKED_INPUTS;
         }
         if open_task
@@ -171,11 +171,11 @@ impl Variants {
         origin: TemplateId,
         submitted: &Template,
     ) -> VariantSettings {
-        let current = task_variant.unwrap_or_else(|| self.first(origin));
+        let current = task_variant.unwrap_or_else(|| self.for_first_attempt(origin));
         let definition = self.get(current).map_or(submitted, Arc::as_ref);
         VariantSettings {
             resources: definition.resources,
-            processor_level: needed_level(definition),
+            processor_level: required_cpu_level(definition),
             time_need: definition.time_need,
             ..VariantSettings::MIN
         }
@@ -252,8 +252,8 @@ impl Variants {
             (largest.memory_bytes > 0).then_some(resources)
         };
         let templates = state.templates.iter();
-        let chosen =
-            templates.filter_map(|(origin, shared)| Some((*origin, choose(&shared.template)?)));
+        let chosen = templates
+            .filter_map(|(origin, journaled)| Some((*origin, choose(&journaled.template)?)));
         chosen.collect()
     }
 
@@ -338,7 +338,7 @@ impl<'a> KnownWorkers<'a> {
 }
 
 /// Returns the minimum CPU level of a template's tasks, or 0 for any CPU.
-fn needed_level(template: &Template) -> u8 {
+fn required_cpu_level(template: &Template) -> u8 {
     let needed = template.features.iter();
     let levels = needed.filter_map(|feature| feature.strip_prefix(PROCESSOR)?.parse().ok());
     levels.max().unwrap_or(0)

@@ -143,7 +143,7 @@ mod tests {
 
     #[test]
     fn current_run_is_accepted_unless_its_inputs_were_wrong() {
-        for (end, is_dependent, has_valid_basis, expected) in [
+        for (end, awaits_predecessor, used_accepted_inputs, expected) in [
             (Success, false, true, Accept),
             (Failure, true, true, Accept),
             (LacksInput, false, true, Accept),
@@ -154,8 +154,8 @@ mod tests {
         ] {
             let facts = RunFacts {
                 end,
-                is_dependent,
-                has_valid_basis,
+                is_dependent: awaits_predecessor,
+                has_valid_basis: used_accepted_inputs,
                 late: None,
             };
             assert_eq!(judge(facts), expected, "{facts:?}");
@@ -189,19 +189,19 @@ mod tests {
 
     #[test]
     fn late_success_is_ignored_if_unknown_or_dependent_and_held_elsewhere() {
-        for (may_exist, is_dependent, is_held_elsewhere, expected) in [
+        for (is_plausible, awaits_predecessor, is_held_elsewhere, expected) in [
             (false, false, false, Ignore),
             (true, true, true, Ignore),
             (true, true, false, AcceptLate),
             (true, false, true, AcceptLate),
         ] {
             let late = Some(LateFacts {
-                may_exist,
+                may_exist: is_plausible,
                 is_held_elsewhere,
                 ..LATE
             });
             let facts = RunFacts {
-                is_dependent,
+                is_dependent: awaits_predecessor,
                 late,
                 ..CURRENT
             };

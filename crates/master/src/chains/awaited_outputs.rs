@@ -21,7 +21,7 @@ pub(crate) struct AwaitedOutputs {
     /// For each output at a disconnected site, when to stop waiting and recompute it.
     timeouts: FileTimers,
     /// When each foreman was first found to be disconnected.
-    absent: BTreeMap<Peer, Time>,
+    disconnected_at: BTreeMap<Peer, Time>,
 }
 
 impl AwaitedOutputs {
@@ -43,7 +43,11 @@ impl AwaitedOutputs {
     }
 
     /// Returns the input that a task waits for, if it waits for a site output.
-    pub fn input_of<'a>(&self, state: &'a DurableState, task: TaskId) -> Option<&'a InputFile> {
+    pub fn awaited_input_of<'a>(
+        &self,
+        state: &'a DurableState,
+        task: TaskId,
+    ) -> Option<&'a InputFile> {
         state
             .inputs(task)
             .find(|input| self.is_waiting(input.file.digest, task))
@@ -63,7 +67,7 @@ impl AwaitedOutputs {
         {
             // Measure from when the site was first found to be disconnected. In a chain of tasks,
             // missing outputs are discovered one by one, and their timeouts should not add up.
-            let since = self.absent_since(output.holder.clone(), now);
+            let since = self.disconnected_since(output.holder.clone(), now);
             // Wait as long as recomputing would take (the producer's run time), but at least as
             // long as a foreman is given to reconnect.
             let due = since + producer.wall.max(FOREMAN_GRACE);
@@ -84,13 +88,13 @@ impl AwaitedOutputs {
     }
 
     /// Returns when a foreman was first seen to be disconnected. The first call records `now`.
-    pub fn absent_since(&mut self, foreman: Peer, now: Time) -> Time {
-        *self.absent.entry(foreman).or_insert(now)
+    pub fn disconnected_since(&mut self, foreman: Peer, now: Time) -> Time {
+        *self.disconnected_at.entry(foreman).or_insert(now)
     }
 
     /// Postpones all timeouts by `extension`.
     pub fn extend_waits(&mut self, extension: muster_proto::Span) {
-        self.absent
+        self.disconnected_at
             .values_mut()
             .for_each(|since| *since = *since + extension);
         let mut old_timeouts = std::mem::take(&mut self.timeouts);
@@ -102,8 +106,8 @@ impl AwaitedOutputs {
     }
 
     /// Records that a foreman has reconnected.
-    pub fn note_return(&mut self, foreman: &Peer) {
-        self.absent.remove(foreman);
+    pub fn note_reconnect(&mut self, foreman: &Peer) {
+        self.disconnected_at.remove(foreman);
     }
 
     /// Sets an output's timeout, unless it already has one.

@@ -38,7 +38,7 @@ pub(crate) struct Dependents {
     /// For each watched open task, the dependencies to check when the task ends.
     watched: BTreeMap<TaskId, Vec<Dependency>>,
     /// The number of unmet dependencies of each task.
-    unmet: BTreeMap<TaskId, usize>,
+    unmet_counts: BTreeMap<TaskId, usize>,
     /// Dependencies to check in the next call to `take_released`.
     to_check: BTreeSet<Dependency>,
 }
@@ -56,7 +56,7 @@ pub(crate) struct Released {
 }
 
 /// The state of a dependency.
-enum Progress {
+enum DependencyState {
     /// The dependency waits for this open task.
     Waiting(TaskId),
     Met,
@@ -84,23 +84,23 @@ impl Dependents {
             self.to_check.insert(dependency.clone());
         }
         if !dependencies.is_empty() {
-            self.unmet.insert(task, dependencies.len());
+            self.unmet_counts.insert(task, dependencies.len());
         }
         !dependencies.is_empty()
     }
 
     /// Returns the number of tasks that wait.
     pub fn count(&self) -> u64 {
-        self.unmet.len() as u64
+        self.unmet_counts.len() as u64
     }
 
     /// Returns whether `task` has unmet dependencies.
     pub fn contains(&self, task: TaskId) -> bool {
-        self.unmet.contains_key(&task)
+        self.unmet_counts.contains_key(&task)
     }
 
     /// Returns whether some dependency watches `task`.
-    pub fn is_awaited(&self, task: TaskId) -> bool {
+    pub fn is_watched(&self, task: TaskId) -> bool {
         self.watched.contains_key(&task)
     }
 
@@ -116,16 +116,16 @@ impl Dependents {
     pub fn note_end(&mut self, task: TaskId) {
         self.to_check
             .extend(self.watched.remove(&task).unwrap_or_default());
-        self.unmet.remove(&task);
+        self.unmet_counts.remove(&task);
     }
 
     /// Stops tracking a task that has been journaled as ready.
     pub fn note_ready(&mut self, task: TaskId) {
-        self.unmet.remove(&task);
+        self.unmet_counts.remove(&task);
     }
 
     /// Returns whether any dependency must be checked.
-    pub fn has_due(&self) -> bool {
+    pub fn needs_check(&self) -> bool {
         !self.to_check.is_empty()
     }
 
@@ -137,7 +137,7 @@ impl Dependents {
     /// that the site can start the task as soon as they succeed. Returns `None` if only the master
     /// can evaluate the dependencies.
     pub fn open_dependencies(&self, state: &DurableState, task: TaskId) -> Option<Vec<Dependency>> {
-        if *self.unmet.get(&task)? > PREDECESSORS_AHEAD_MAX {
+        if *self.unmet_counts.get(&task)? > PREDECESSORS_AHEAD_MAX {
             return None;
         }
         let (mut split, mut names) = (BTreeSet::new(), BTreeSet::new());
@@ -176,20 +176,20 @@ impl Dependents {
         let mut released = Released::default();
         let mut watched_tasks = BTreeSet::new();
         for dependency in std::mem::take(&mut self.to_check) {
-            let blocker = match state.progress(&dependency) {
+            let blocker = match state.dependency_state(&dependency) {
                 // Watching one open task is enough, because the range cannot be met until it ends.
-                Progress::Waiting(task) => {
+                DependencyState::Waiting(task) => {
                     self.watched.entry(task).or_default().push(dependency);
                     watched_tasks.insert(task);
                     continue;
                 }
-                Progress::Met => None,
-                Progress::Impossible(task) => Some(task),
+                DependencyState::Met => None,
+                DependencyState::Impossible(task) => Some(task),
             };
             for task in self.waiting.remove(&dependency).unwrap_or_default() {
                 // Skip tasks that have ended meanwhile. They are not removed from the `waiting`
                 // lists.
-                let Some(unmet) = self.unmet.get_mut(&task) else {
+                let Some(unmet) = self.unmet_counts.get_mut(&task) else {
                     continue;
                 };
                 *unmet -= 1;
@@ -203,8 +203,8 @@ impl Dependents {
                     leases.ahead.add_candidate(task);
                 }
                 if dependency.output().is_some() {
-                    let made = released.met_outputs.entry(task).or_default();
-                    made.push(dependency.clone());
+                    let met = released.met_outputs.entry(task).or_default();
+                    met.push(dependency.clone());
                 }
             }
         }
@@ -233,10 +233,11 @@ impl DurableState {
     /// Returns an open predecessor that `task` is waiting for, if any.
     pub(crate) fn awaited_task(&self, task: TaskId) -> Option<TaskId> {
         let dependencies = self.dependencies(task).iter();
-        let mut awaited = dependencies.filter_map(|dependency| match self.progress(dependency) {
-            Progress::Waiting(task) => Some(task),
-            Progress::Met | Progress::Impossible(_) => None,
-        });
+        let mut awaited =
+            dependencies.filter_map(|dependency| match self.dependency_state(dependency) {
+                DependencyState::Waiting(task) => Some(task),
+                DependencyState::Met | DependencyState::Impossible(_) => None,
+            });
         awaited.next()
     }
 
@@ -268,12 +269,12 @@ impl DurableState {
         task
     }
 
-    fn progress(&self, dependency: &Dependency) -> Progress {
+    fn dependency_state(&self, dependency: &Dependency) -> DependencyState {
         if let Some(task) = self.open_in(dependency).next() {
-            return Progress::Waiting(task);
+            return DependencyState::Waiting(task);
         }
         self.blocking_task(dependency)
-            .map_or(Progress::Met, Progress::Impossible)
+            .map_or(DependencyState::Met, DependencyState::Impossible)
     }
 
     /// Returns the latest retry of each retried task in a dependency's range.
@@ -307,7 +308,7 @@ impl DurableState {
         } = dependency;
         let retried = self.retries_in(dependency);
         let retried = retried.filter(|task| !self.open.contains_key(task));
-        let issued = self
+        let existing_ranges = self
             .numbering
             .issued_in((first, last))
             .map(IssuedRange::range);
@@ -317,7 +318,7 @@ impl DurableState {
             | DependencyKind::Output(_)
             | DependencyKind::RenamedOutput { .. }
             | DependencyKind::Overlay(_) => {
-                let parts = issued.flat_map(|range| self.unsuccessful.parts_of(range));
+                let parts = existing_ranges.flat_map(|range| self.unsuccessful.parts_of(range));
                 let originals = parts.flat_map(|(range, _)| tasks_of(range));
                 // Skip tasks that were retried, because only the retry's outcome matters.
                 let originals = originals.filter(|task| self.latest_retry(*task) == *task);
@@ -326,7 +327,7 @@ impl DurableState {
                     .find(|task| self.end_state(*task) != KnownState::Done)
             }
             DependencyKind::Failed => {
-                let mut all = issued
+                let mut all = existing_ranges
                     .flat_map(tasks_of)
                     .map(|task| self.latest_retry(task));
                 all.find(|task| {
@@ -369,10 +370,10 @@ pub(crate) fn give_outputs(
         return Ok(());
     };
     // A `FanIn` summarizes the task's input names and size. Use the cached summary if there is one.
-    let mut new_index = None;
-    let index = match state.fan_ins.get(task) {
+    let mut new_summary = None;
+    let input_summary = match state.fan_ins.get(task) {
         Some(cached) => cached,
-        None => new_index.insert(FanIn::of(&open.body)),
+        None => new_summary.insert(FanIn::of(&open.body)),
     };
     let (mut new_inputs, mut met_weight) = (Vec::new(), 0);
     for dependency in BTreeSet::from_iter(met) {
@@ -381,16 +382,18 @@ pub(crate) fn give_outputs(
         };
         // A task that runs in the user's directory cannot receive inputs, and two inputs cannot
         // share a name. Current clients reject both cases at submission.
-        if template.in_place.is_some() || index.has_name_conflict(&open.body, dependency) {
+        if template.in_place.is_some() || input_summary.has_name_conflict(&open.body, dependency) {
             return Err(Failure::InputMissing(name.clone()));
         }
         new_inputs.extend(state.made_input(dependency)?);
         met_weight += dependency.weight();
     }
-    let weight: usize = new_inputs.iter().map(MadeInput::weight).sum();
+    let new_weight: usize = new_inputs.iter().map(MadeInput::weight).sum();
     // Enforce the task size limit; a weight is a size in bytes. The new inputs replace the met
     // dependencies, so those no longer count.
-    if template.weight() + index.weight + weight > TASK_BYTES_MAX - PROGRESS_BYTES + met_weight {
+    if template.weight() + input_summary.weight + new_weight
+        > TASK_BYTES_MAX - PROGRESS_BYTES + met_weight
+    {
         return Err(Failure::TooMuchOutput);
     }
     let template = open.template;

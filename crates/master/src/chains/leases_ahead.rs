@@ -40,7 +40,7 @@ struct Successor {
     /// The unmet dependencies, each on a single task.
     dependencies: Vec<Dependency>,
     /// The open predecessors, without duplicates.
-    awaited: Vec<TaskId>,
+    predecessors: Vec<TaskId>,
 }
 
 /// Leases a bounded number of tasks ahead. In a chain A, B, C, it leases B before C.
@@ -66,13 +66,13 @@ pub(crate) fn lease_ahead(
         // queue, so empty the first queue first.
         if let Some(task) = leases.ahead.pop_candidate() {
             if !state.held.contains(task)
-                && let Some(successor) = as_successor(state, leases, queues, dependents, task)
+                && let Some(successor) = check_candidate(state, leases, queues, dependents, task)
                 && leases.ahead.check_lease_limits(
                     state,
                     &leases.sched,
                     task,
                     successor.child,
-                    &successor.awaited,
+                    &successor.predecessors,
                 )
             {
                 let batch = batches.entry(successor.child).or_default();
@@ -105,7 +105,7 @@ fn add_successors(leases: &mut Leases, dependents: &Dependents, predecessor: Tas
 
 /// Checks whether `task` may be leased ahead, and to which site. One site must hold all of the
 /// task's open predecessors.
-fn as_successor(
+fn check_candidate(
     state: &DurableState,
     leases: &mut Leases,
     queues: &mut Queues,
@@ -117,13 +117,13 @@ fn as_successor(
         return None;
     }
     let dependencies = dependents.open_dependencies(state, task)?;
-    let awaited = BTreeSet::from_iter(dependencies.iter().map(|dependency| dependency.last));
-    let child = tasks.holder_of(*awaited.first()?)?;
+    let predecessors = BTreeSet::from_iter(dependencies.iter().map(|dependency| dependency.last));
+    let child = tasks.holder_of(*predecessors.first()?)?;
     // Exclude tasks with side effects. If the master rejects a predecessor's result, it discards
     // the runs that used that result, but it cannot undo their side effects.
     let has_no_side_effects = |task: TaskId| {
-        let described = state.task_with_template(task);
-        described.is_some_and(|(template, _)| !template.has_side_effects())
+        let with_template = state.task_with_template(task);
+        with_template.is_some_and(|(template, _)| !template.has_side_effects())
     };
     // Each predecessor must have a lower number, so that it comes first in the sorted batch.
     let is_held_by_child = |predecessor: &TaskId| {
@@ -139,7 +139,7 @@ fn as_successor(
     let is_eligible = leases.sched.takes_leases_ahead(child)
         && has_no_side_effects(task)
         && has_fixed_allocation
-        && awaited.iter().all(is_held_by_child);
+        && predecessors.iter().all(is_held_by_child);
     let template = queues
         .variant_for(state, leases, task)
         .filter(|_| is_eligible)?;
@@ -151,7 +151,7 @@ fn as_successor(
             task,
             child,
             dependencies,
-            awaited: awaited.into_iter().collect(),
+            predecessors: predecessors.into_iter().collect(),
         })
 }
 
@@ -171,7 +171,7 @@ fn grant(
     let leased = LeasedAhead {
         task,
         attempt_no,
-        awaited: successor.awaited,
+        awaited: successor.predecessors,
     };
     // Journal the lease before sending it. A restarted master needs the record to check that the
     // attempt used the accepted results of its predecessors.

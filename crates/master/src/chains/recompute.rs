@@ -74,13 +74,13 @@ pub(crate) fn plan_recomputation(
     // If the maker was itself a recomputation, keep pointing at the user's original task.
     let progress = body.progress.get_or_insert_default();
     progress.recomputes.get_or_insert(maker_id);
-    let first = state.numbering.next_task();
-    if first.0 > TASK_NUMBER_MAX {
+    let new_task = state.numbering.next_task();
+    if new_task.0 > TASK_NUMBER_MAX {
         return None;
     }
     // Reuse the number of the maker's template (its command and settings) if it is still in use.
     let mut templates = state.templates.iter().rev();
-    let existing = templates.find(|(_, shared)| shared.template == maker.template);
+    let existing = templates.find(|(_, journaled)| journaled.template == maker.template);
     let (template, contents) = match existing {
         Some((existing, _)) => (*existing, None),
         None => (
@@ -93,7 +93,7 @@ pub(crate) fn plan_recomputation(
         sequence: maker_id.0,
         template,
         contents,
-        first,
+        first: new_task,
         tasks: vec![body],
         part: None,
         keys: Vec::new(),
@@ -160,8 +160,8 @@ pub(crate) fn update_inputs(
     else {
         return;
     };
-    let received = state.recomputed.new_input_versions(&open_task.body);
-    if received.is_empty() {
+    let new_inputs = state.recomputed.new_input_versions(&open_task.body);
+    if new_inputs.is_empty() {
         return;
     }
     let has_checkpoint = open_task.body.checkpoint().is_some();
@@ -174,7 +174,7 @@ pub(crate) fn update_inputs(
         // An empty checkpoint erases the saved one.
         journal.record(MasterEvent::Checkpointed(task, Box::default()), out);
     }
-    journal.record_before_assignments(MasterEvent::Received(task, received), out);
+    journal.record_before_assignments(MasterEvent::Received(task, new_inputs), out);
 }
 
 /// Marks the outcomes of tasks that read an input whose contents changed on recomputation.

@@ -16,7 +16,7 @@ use crate::durable::state::OpenTask;
 pub struct FailedTasks {
     tasks: BTreeMap<TaskId, OpenTask>,
     /// The estimated total size of the task bodies, in bytes.
-    weight: u64,
+    body_bytes: u64,
     /// The tasks whose outputs a retry will need as inputs. The value is the number of failed tasks
     /// that need them.
     awaited: BTreeMap<TaskId, u32>,
@@ -91,12 +91,12 @@ impl FailedTasks {
     /// Adds a failed task. If the size limit is exceeded, evicts and returns the oldest task.
     #[must_use]
     pub(crate) fn add(&mut self, task: TaskId, failed: OpenTask) -> Option<OpenTask> {
-        self.weight += failed.body.weight() as u64;
+        self.body_bytes += failed.body.weight() as u64;
         for producer in producers(&failed) {
             *self.awaited.entry(producer).or_default() += 1;
         }
         self.tasks.insert(task, failed);
-        let size = QueueSize::of(self.tasks.len() as u64, self.weight);
+        let size = QueueSize::of(self.tasks.len() as u64, self.body_bytes);
         let is_full = self.tasks.len() > FAILED_TASKS_MIN && size.bytes > FAILED_BYTES_MAX;
         let oldest = self.tasks.keys().next().filter(|_| is_full)?;
         self.take(*oldest, None)
@@ -108,7 +108,7 @@ impl FailedTasks {
             self.record_retry(task.0, new.0);
         }
         let failed = self.tasks.remove(&task)?;
-        self.weight -= failed.body.weight() as u64;
+        self.body_bytes -= failed.body.weight() as u64;
         for producer in producers(&failed) {
             self.awaited.entry(producer).and_modify(|count| *count -= 1);
             if self.awaited.get(&producer) == Some(&0) {
@@ -143,15 +143,15 @@ impl FailedTasks {
                 .extend((tail.count > 0).then_some((task + 1, tail)));
         }
         self.retried.insert(task, RetriedRange { new, count: 1 });
-        self.join_at(task.saturating_add(1));
-        self.join_at(task);
+        self.merge_at(task.saturating_add(1));
+        self.merge_at(task);
         if self.retried.len() > UNSUCCESSFUL_RANGES_MAX {
             self.retried.pop_first();
         }
     }
 
     /// Merges the range that begins at `task` into the previous range, if the two are contiguous.
-    fn join_at(&mut self, task: u64) {
+    fn merge_at(&mut self, task: u64) {
         let next = self.retried.get(&task).copied();
         if let Some((next, (first, range))) = next.zip(self.retried.range_mut(..task).next_back())
             && (first + range.count, range.new + range.count) == (task, next.new)

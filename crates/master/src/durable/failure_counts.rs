@@ -11,7 +11,7 @@ use muster_proto::task::{FailureLimit, Template};
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct FailureCounts {
     /// How many of each command's templates are still in use. At zero, the command is forgotten.
-    templates: BTreeMap<FailureLimit, u64>,
+    template_counts: BTreeMap<FailureLimit, u64>,
     /// How many of each command's tasks have failed since it started, or since the user last
     /// retried its tasks. Counts of zero are omitted.
     pub failed: BTreeMap<FailureLimit, u64>,
@@ -20,17 +20,17 @@ pub(crate) struct FailureCounts {
 impl FailureCounts {
     pub fn add_template(&mut self, template: &Template) {
         if let Some(limit) = template.failure_limit {
-            *self.templates.entry(limit).or_default() += 1;
+            *self.template_counts.entry(limit).or_default() += 1;
         }
     }
 
     pub fn remove_template(&mut self, template: &Template) {
         if let Some(limit) = template.failure_limit
-            && let Some(count) = self.templates.get_mut(&limit)
+            && let Some(count) = self.template_counts.get_mut(&limit)
         {
             *count -= 1;
             if *count == 0 {
-                self.templates.remove(&limit);
+                self.template_counts.remove(&limit);
                 self.failed.remove(&limit);
             }
         }

@@ -156,7 +156,7 @@ mod tests {
                 dependencies: dependencies.collect(),
                 ..TaskBody::default()
             };
-            let mut awaited = body.dependencies.to_vec();
+            let mut expected = body.dependencies.to_vec();
             let (mut index, mut received) = (FanIn::of(&body), BTreeSet::new());
             for _ in 0..80 {
                 let number = rng.below(50);
@@ -171,11 +171,11 @@ mod tests {
 
                 let replaced = index.receive(&mut body, &[input]);
 
-                awaited.retain(|dependency| dependency.input_name() != Some(&name(number)));
-                awaited.sort();
+                expected.retain(|dependency| dependency.input_name() != Some(&name(number)));
+                expected.sort();
                 let mut remaining = body.dependencies.to_vec();
                 remaining.sort();
-                assert_eq!(remaining, awaited, "seed {seed}");
+                assert_eq!(remaining, expected, "seed {seed}");
                 assert_eq!(replaced.is_empty(), received.insert(number));
                 assert_eq!(body.made_inputs().len(), received.len());
                 assert_eq!(index.weight, body.weight());

@@ -48,16 +48,16 @@ impl DurableState {
     /// Returns whether an attempt from the earlier `epoch` is valid for `task`. The task number
     /// must have meant the same task then, with the same inputs.
     pub(crate) fn accepts_earlier_attempt(&self, task: TaskId, epoch: Epoch) -> bool {
-        let issued = self.numbering.range_of(task);
+        let number_range = self.numbering.range_of(task);
         let mut foreign = self.starts.foreign_epochs.iter();
         // Suppose that the task still waited for another task's output when the state was copied.
         // The original master and this master may since have accepted different versions of that
         // output. An attempt that the original master started may thus have read the wrong input.
-        let has_other_inputs =
+        let may_have_other_inputs =
             epoch < self.starts.copy_epoch && self.dependent_in_copy.contains(task);
-        issued.is_some_and(|range| range.epoch <= epoch)
+        number_range.is_some_and(|range| range.epoch <= epoch)
             && !foreign.any(|(first, last)| (*first..=*last).contains(&epoch))
-            && !has_other_inputs
+            && !may_have_other_inputs
     }
 
     /// Returns whether an unfinished task's inputs may still change. They may if the task waits for
@@ -92,11 +92,11 @@ impl DurableState {
 
     /// Advances to `epoch`, and records which of the skipped epochs are foreign.
     ///
-    /// For example, a backup from epoch 5 is started at epoch 100, and `restarts` is 10. The
+    /// For example, a backup from epoch 5 is started at epoch 100, and `restarts_max` is 10. The
     /// original master may have restarted after the backup, adding one to its epoch each time, so
     /// epochs 6 to 15 are taken to be its own. Epochs 16 to 99 are foreign.
-    pub(crate) fn advance_epoch(&mut self, epoch: Epoch, restarts: u32) {
-        let first_foreign = Epoch(self.epoch.0.saturating_add(restarts + 1));
+    pub(crate) fn advance_epoch(&mut self, epoch: Epoch, restarts_max: u32) {
+        let first_foreign = Epoch(self.epoch.0.saturating_add(restarts_max + 1));
         let foreign = &mut self.starts.foreign_epochs;
         if first_foreign < epoch {
             foreign.push((first_foreign, Epoch(epoch.0 - 1)));

@@ -138,9 +138,9 @@ impl DurableState {
         if self.keys.get(task).is_none() {
             return;
         }
-        let described = self.task_with_template(task);
-        let inputs =
-            described.map(|(template, open_task)| self.inputs_digest(template, &open_task.body));
+        let with_template = self.task_with_template(task);
+        let inputs = with_template
+            .map(|(template, open_task)| self.inputs_digest(template, &open_task.body));
         self.keys
             .entries
             .entry(task)
@@ -197,11 +197,11 @@ impl DurableState {
         // The input digest does not cover dependencies that pass no file, so compare task numbers
         // for these. If the new task depends on task 9 and `earlier` is task 5, then task 9 was
         // submitted after `earlier`, which therefore did not wait for it and is outdated.
-        let mut awaited = body
+        let mut ordering_only = body
             .dependencies
             .iter()
             .filter(|dependency| dependency.output().is_none());
-        let is_up_to_date = awaited.all(|dependency| dependency.last < earlier)
+        let is_up_to_date = ordering_only.all(|dependency| dependency.last < earlier)
             && earlier_inputs == Some(self.inputs_digest(template, body));
         let state = match (self.open.contains_key(&earlier), is_up_to_date) {
             _ if entry.key.identity != key.identity => EarlierTask::Absent,
@@ -219,7 +219,7 @@ impl DurableState {
     /// Returns a digest of the names and contents of a task's inputs. Another task's output is
     /// identified by its contents if they are known, and otherwise by its producer.
     fn inputs_digest(&self, template: &Template, body: &TaskBody) -> u64 {
-        let (mut received, mut awaited) = (body.made_inputs().to_vec(), BTreeSet::new());
+        let (mut received, mut unknown_outputs) = (body.made_inputs().to_vec(), BTreeSet::new());
         for dependency in &body.dependencies {
             let Some((output, name)) = dependency.output().zip(dependency.input_name()) else {
                 continue;
@@ -229,7 +229,7 @@ impl DurableState {
                 !self.open.contains_key(&producer) && self.end_state(producer) == KnownState::Done;
             match self.made_input(dependency) {
                 Ok(parts) if is_done => received.extend(parts),
-                Ok(_) | Err(_) => drop(awaited.insert((producer, output, name))),
+                Ok(_) | Err(_) => drop(unknown_outputs.insert((producer, output, name))),
             }
         }
         let files = template.inputs.iter().chain(&body.inputs);
@@ -237,7 +237,7 @@ impl DurableState {
         let files =
             BTreeSet::from_iter(files.map(|input: &InputFile| (&input.name, input.file.digest)));
         let (mut bytes, mut digest) = (Vec::new(), [0; 8]);
-        tagged::append(&(files, awaited), &mut bytes);
+        tagged::append(&(files, unknown_outputs), &mut bytes);
         digest.copy_from_slice(&blake3::hash(&bytes).as_bytes()[..8]);
         u64::from_le_bytes(digest)
     }

@@ -37,16 +37,16 @@ pub struct Lineage {
     /// The outputs that each recomputation task is expected to produce.
     recomputing: BTreeMap<TaskId, Vec<Digest>>,
     /// All outputs that are being recomputed.
-    pending: BTreeSet<Digest>,
+    being_recomputed: BTreeSet<Digest>,
     /// The number of makers that have each file as an input.
     input_counts: BTreeMap<Digest, u32>,
     /// Files that makers have stopped needing since the last `take_unneeded`.
     unneeded: Vec<Digest>,
     /// Outputs that no site keeps any more, but that are inputs of other makers and can be
     /// recomputed.
-    gone: BTreeSet<Digest>,
+    freed_but_needed: BTreeSet<Digest>,
     /// The first task that has read each output.
-    pub(crate) readers: BTreeMap<Digest, TaskId>,
+    pub(crate) first_readers: BTreeMap<Digest, TaskId>,
 }
 
 /// Everything needed to rerun a task that produced site outputs.
@@ -112,7 +112,7 @@ impl Lineage {
 
     /// Returns whether an output is being recomputed.
     pub fn is_being_recomputed(&self, digest: Digest) -> bool {
-        self.pending.contains(&digest)
+        self.being_recomputed.contains(&digest)
     }
 
     /// Returns the outputs that `task` recomputes. Empty if a user submitted the task.
@@ -141,8 +141,8 @@ impl Lineage {
         let maker = self.makers.get(&original);
         let mut outputs = maker.map_or_else(Vec::new, |maker| maker.outputs.clone());
         // The task's own inputs are excluded, so that it does not wait for itself.
-        let shared = maker.into_iter().flat_map(|maker| maker.template.files());
-        let inputs: BTreeSet<Digest> = shared
+        let template_inputs = maker.into_iter().flat_map(|maker| maker.template.files());
+        let inputs: BTreeSet<Digest> = template_inputs
             .chain(bodies.iter().flat_map(TaskBody::files))
             .map(|input| input.file.digest)
             .collect();
@@ -153,7 +153,7 @@ impl Lineage {
                     .get(digest)
                     .is_none_or(|source| *source == original)
         });
-        self.pending.extend(&outputs);
+        self.being_recomputed.extend(&outputs);
         self.recomputing.insert(task, outputs);
     }
 
@@ -174,8 +174,8 @@ impl Lineage {
         } = &outcome.kind
         else {
             for digest in to_recompute.iter().flatten() {
-                self.pending.remove(digest);
-                if self.gone.contains(digest) || !self.sources.contains_key(digest) {
+                self.being_recomputed.remove(digest);
+                if self.freed_but_needed.contains(digest) || !self.sources.contains_key(digest) {
                     self.forget(*digest);
                 }
             }
@@ -184,7 +184,7 @@ impl Lineage {
         // Remember the task as a reader of its inputs, unless it is a recomputation or failed for
         // lack of an input. With an empty lineage, there are no files to track.
         let tracks_reads = to_recompute.is_none()
-            && !(self.makers.is_empty() && self.pending.is_empty())
+            && !(self.makers.is_empty() && self.being_recomputed.is_empty())
             && !matches!(run_result.result, Err(Failure::InputMissing(_)));
         if tracks_reads {
             for input in template.files().chain(body.files()) {
@@ -196,12 +196,12 @@ impl Lineage {
         // directories. After a rerun, the old `summary` may not match the new `data`. To report
         // this, count the original task as a reader of the lost `data`.
         let is_sent_to_master = |output: &ReturnedFile| output.is_archive() || output.is_for_user();
-        let origin = body
+        let original = body
             .progress
             .as_ref()
             .and_then(|progress| progress.recomputes);
         let original_as_reader =
-            origin.filter(|_| run_result.outputs.iter().any(is_sent_to_master));
+            original.filter(|_| run_result.outputs.iter().any(is_sent_to_master));
         let outputs: Vec<Digest> = run_result
             .staying()
             .map(|file| file.digest)
@@ -222,16 +222,16 @@ impl Lineage {
         }
         let mut changed = Recomputed::default();
         for digest in to_recompute? {
-            self.pending.remove(&digest);
+            self.being_recomputed.remove(&digest);
             if self.sources.get(&digest) != Some(&outcome.task) {
-                changed.reader = changed.reader.or(self.readers.get(&digest).copied());
+                changed.reader = changed.reader.or(self.first_readers.get(&digest).copied());
                 // Report the old contents as lost only after a successful rerun. After a failed
                 // one, the site may still reconnect with them.
                 changed
                     .lost
                     .extend(run_result.result.is_ok().then_some(digest));
-                match origin.filter(|_| run_result.result.is_ok()) {
-                    Some(origin) => self.forget_for_origin(digest, origin),
+                match original.filter(|_| run_result.result.is_ok()) {
+                    Some(original) => self.forget_for_original(digest, original),
                     None => self.forget(digest),
                 }
             }
@@ -239,23 +239,19 @@ impl Lineage {
         if !changed.lost.is_empty() {
             changed.reader = changed.reader.or(original_as_reader);
         }
-        changed.outputs.extend(
-            run_result
-                .outputs
-                .iter()
-                .filter(|output| output.location.is_at_site())
-                .cloned(),
-        );
+        let outputs = run_result.outputs.iter();
+        let site_outputs = outputs.filter(|output| output.location.is_at_site());
+        changed.outputs.extend(site_outputs.cloned());
         Some(changed)
     }
 
     /// Remembers the first task that reads a file, if the file could be recomputed later.
     fn add_reader(&mut self, digest: Digest, task: TaskId) {
         if self.sources.contains_key(&digest)
-            || self.pending.contains(&digest)
+            || self.being_recomputed.contains(&digest)
             || self.is_only_passed_on(digest)
         {
-            self.readers.entry(digest).or_insert(task);
+            self.first_readers.entry(digest).or_insert(task);
         }
     }
 
@@ -264,7 +260,7 @@ impl Lineage {
     fn add_maker(&mut self, task: TaskId, mut maker: Maker, to_recompute: &[Digest]) {
         let inputs: BTreeSet<Digest> = maker.inputs().collect();
         for digest in &maker.outputs {
-            self.gone.remove(digest);
+            self.freed_but_needed.remove(digest);
         }
         // Do not make this task the source of a file that another maker reads, because that could
         // create a cycle. For example, A compresses `x` into `x.gz`, and this task unpacks `x.gz`
@@ -293,7 +289,7 @@ impl Lineage {
     /// Records that a site has the file again, for example after reading it from its data
     /// directories.
     pub(crate) fn note_kept(&mut self, digest: Digest) {
-        self.gone.remove(&digest);
+        self.freed_but_needed.remove(&digest);
     }
 
     /// Notes that no site keeps an output any more.
@@ -301,9 +297,10 @@ impl Lineage {
     /// The output's lineage is still kept in two cases: another output derives from it, or it is
     /// being recomputed. A recomputation may need the makers of the inputs.
     pub(crate) fn free(&mut self, digest: Digest) {
-        let is_needed = self.input_counts.contains_key(&digest) || self.pending.contains(&digest);
+        let is_needed =
+            self.input_counts.contains_key(&digest) || self.being_recomputed.contains(&digest);
         if is_needed && self.sources.contains_key(&digest) {
-            self.gone.insert(digest);
+            self.freed_but_needed.insert(digest);
         } else {
             self.forget(digest);
         }
@@ -316,11 +313,11 @@ impl Lineage {
         self.drop_reader(digest);
     }
 
-    /// Forgets that the task `origin` produced a file, because its rerun did not reproduce the
+    /// Forgets that the task `original` produced a file, because its rerun did not reproduce the
     /// file. Later tasks that passed the file on keep their entries.
-    fn forget_for_origin(&mut self, digest: Digest, origin: TaskId) {
-        // Select the file's source, `origin` itself, and the reruns of `origin`.
-        let belongs_to_origin = |(_, task): &(Digest, TaskId)| {
+    fn forget_for_original(&mut self, digest: Digest, original: TaskId) {
+        // Select the file's source, `original` itself, and the reruns of `original`.
+        let belongs_to_original = |(_, task): &(Digest, TaskId)| {
             let progress = self
                 .makers
                 .get(task)
@@ -329,12 +326,12 @@ impl Lineage {
                 || progress
                     .and_then(|progress| progress.recomputes)
                     .unwrap_or(*task)
-                    == origin
+                    == original
         };
         self.remove_entries(
             self.entries_of(digest)
                 .into_iter()
-                .filter(belongs_to_origin)
+                .filter(belongs_to_original)
                 .collect(),
         );
         self.drop_reader(digest);
@@ -350,11 +347,11 @@ impl Lineage {
 
     /// Forgets a file's reader once the file can no longer be recomputed with different contents.
     fn drop_reader(&mut self, digest: Digest) {
-        if !self.pending.contains(&digest)
+        if !self.being_recomputed.contains(&digest)
             && !self.sources.contains_key(&digest)
             && self.passed_on_by(digest).next().is_none()
         {
-            self.readers.remove(&digest);
+            self.first_readers.remove(&digest);
         }
     }
 
@@ -365,7 +362,7 @@ impl Lineage {
                 self.unneeded.push(digest);
             } else if self.sources.get(&digest) == Some(&task) {
                 self.sources.remove(&digest);
-                self.gone.remove(&digest);
+                self.freed_but_needed.remove(&digest);
             }
             self.drop_reader(digest);
             let Some(mut maker) = self.makers.remove(&task) else {
@@ -388,7 +385,9 @@ impl Lineage {
                 if *count == 0 {
                     self.input_counts.remove(&input);
                     self.unneeded.push(input);
-                    if self.gone.contains(&input) && !self.pending.contains(&input) {
+                    if self.freed_but_needed.contains(&input)
+                        && !self.being_recomputed.contains(&input)
+                    {
                         entries.extend(self.entries_of(input));
                     }
                 }
@@ -397,7 +396,7 @@ impl Lineage {
     }
 
     /// Appends the lineage to a snapshot.
-    pub(crate) fn add_parts(&self, parts: &mut Vec<StatePart>) {
+    pub(crate) fn add_to_snapshot(&self, parts: &mut Vec<StatePart>) {
         let made = |(task, maker): &(&TaskId, &Maker)| {
             let made = MadeOutputs {
                 body: maker.body.clone(),
@@ -420,7 +419,10 @@ impl Lineage {
         let recomputing = recomputing.map(|(task, outputs)| (*task, outputs.clone()));
         let batches = cut(recomputing, |(_, outputs)| weight_of(outputs)).into_iter();
         parts.extend(batches.map(StatePart::Recomputing));
-        let readers = self.readers.iter().map(|(digest, task)| (*digest, *task));
+        let readers = self
+            .first_readers
+            .iter()
+            .map(|(digest, task)| (*digest, *task));
         parts.extend(
             cut(readers, |_| ITEM_BYTES)
                 .into_iter()
@@ -445,14 +447,14 @@ impl Lineage {
     }
 
     /// Notes that no site keeps an output of a restored maker.
-    pub(crate) fn restore_gone(&mut self, digest: Digest) {
-        self.gone
+    pub(crate) fn restore_freed(&mut self, digest: Digest) {
+        self.freed_but_needed
             .extend(self.sources.contains_key(&digest).then_some(digest));
     }
 
     /// Restores a recomputing task from a snapshot.
     pub(crate) fn restore_recomputing(&mut self, task: TaskId, outputs: &[Digest]) {
-        self.pending.extend(outputs);
+        self.being_recomputed.extend(outputs);
         self.recomputing.insert(task, outputs.to_vec());
     }
 

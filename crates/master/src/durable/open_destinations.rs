@@ -31,7 +31,7 @@ impl OpenDestinations {
 
     /// Returns whether a task will write to `place`, to one of its ancestors, or to a path inside
     /// it.
-    pub fn covers(&self, place: &DataPlace) -> bool {
+    pub fn overlaps(&self, place: &DataPlace) -> bool {
         let text = place.path.as_str();
         if let Ok(path) = RelPath::new(&format!("{text}/ ")) {
             // Look for a path inside `place`. No file name sorts before a space, so the paths

@@ -53,7 +53,7 @@ impl DurableState {
     }
 
     /// Returns the open predecessors of a task that was leased ahead.
-    pub(crate) fn awaited_by(&self, task: TaskId) -> &[TaskId] {
+    pub(crate) fn open_predecessors_of(&self, task: TaskId) -> &[TaskId] {
         let lease = self
             .open
             .get(&task)

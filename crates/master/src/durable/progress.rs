@@ -149,7 +149,7 @@ impl DurableState {
                         body: body.clone(),
                     },
                 );
-                self.release(&old_task);
+                self.release_failed(&old_task);
             }
         }
     }

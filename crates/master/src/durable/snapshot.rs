@@ -146,19 +146,19 @@ impl DurableState {
         parts.extend(batches.map(StatePart::SiteOutputs));
         let batches = cut(self.surplus_copies.iter().cloned(), |_| OUTPUT_BYTES).into_iter();
         parts.extend(batches.map(StatePart::SurplusCopies));
-        self.lineage.add_parts(&mut parts);
+        self.lineage.add_to_snapshot(&mut parts);
         parts.extend(self.submits.save().map(StatePart::Submit));
         self.add_output_parts(&mut parts);
         let submitters = { self.submitters.iter() }
             .map(|(first, last, name)| MasterEvent::SubmittedBy(first, last, name));
         let drained = (!self.drains.is_empty()).then(|| MasterEvent::Drained(self.drains.clone()));
-        let ended = cut(self.ended_sessions.iter().copied(), |_| ITEM_BYTES).into_iter();
-        let lessees = self.lessees.iter().cloned().map(MasterEvent::Leased);
+        let ended_sessions = cut(self.ended_sessions.iter().copied(), |_| ITEM_BYTES).into_iter();
+        let lease_holders = self.lessees.iter().cloned().map(MasterEvent::Leased);
         let parts = first_parts.chain(self.task_parts()).chain(parts);
         parts
             .map(MasterEvent::Restored)
             .chain(self.control_records().chain(submitters))
-            .chain(ended.map(MasterEvent::SessionsEnded))
+            .chain(ended_sessions.map(MasterEvent::SessionsEnded))
             .chain(self.data_records().chain(self.pack_records()))
             .chain(
                 self.outdated
@@ -172,7 +172,7 @@ impl DurableState {
                     .cloned()
                     .map(MasterEvent::SiteLinked),
             )
-            .chain(lessees.chain(self.reserves.to_records()))
+            .chain(lease_holders.chain(self.reserves.to_records()))
     }
 
     /// Returns the tasks and outcomes. They are most of the state, so only one batch of them is
@@ -232,7 +232,7 @@ impl DurableState {
             StatePart::CachedOutputs(tasks) => tasks
                 .iter()
                 .for_each(|(task, outputs)| self.cache_outputs(*task, outputs)),
-            StatePart::Readers(readers) => self.lineage.readers.extend(readers.iter().copied()),
+            StatePart::Readers(readers) => self.lineage.first_readers.extend(readers.clone()),
             StatePart::Failures(limit, count) => self.failure_counts.restore(*limit, *count),
             StatePart::Overlapped(task) => drop(self.overlapped.insert(*task)),
             StatePart::Recomputed(task, changed) => self.recomputed.add(*task, changed.clone()),
@@ -255,7 +255,7 @@ impl DurableState {
             StatePart::Open(tasks) => {
                 for (task, open) in tasks {
                     // Count the task's reference to its template.
-                    self.add_users(open.template, 1);
+                    self.add_template_refs(open.template, 1);
                     self.add_task(*task, open.clone());
                 }
             }
@@ -276,7 +276,7 @@ impl DurableState {
             }
             StatePart::Sessions(sessions) => {
                 for (id, session) in sessions {
-                    self.add_users(session.template, 1);
+                    self.add_template_refs(session.template, 1);
                     self.sessions.insert(*id, *session);
                 }
             }
@@ -338,7 +338,7 @@ impl DurableState {
             self.lineage.restore_maker(*task, template, maker);
             let is_kept = |digest: &&Digest| self.site_outputs.contains_key(digest);
             for digest in maker.outputs.iter().filter(|digest| !is_kept(digest)) {
-                self.lineage.restore_gone(*digest);
+                self.lineage.restore_freed(*digest);
             }
         }
     }

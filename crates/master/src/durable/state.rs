@@ -141,7 +141,7 @@ pub struct OpenTask {
 pub struct SharedTemplate {
     /// The settings that the tasks share.
     pub template: Arc<Template>,
-    users: u64,
+    ref_count: u64,
 }
 
 /// An output that stays at its site. This is part of the journal format.
@@ -248,7 +248,7 @@ impl DurableState {
             MasterEvent::Dropped(tasks) => {
                 for task in tasks {
                     let dropped = self.failed.take(*task, None);
-                    dropped.iter().for_each(|task| self.release(task));
+                    dropped.iter().for_each(|task| self.release_failed(task));
                 }
             }
         }
@@ -406,14 +406,14 @@ impl DurableState {
         // The master submitted this task itself, to recompute lost outputs. `sequence` then holds
         // the number of the task that is rerun.
         if *session == RECOMPUTE_SESSION {
-            self.add_users(*template, tasks.len() as u64);
+            self.add_template_refs(*template, tasks.len() as u64);
             return self
                 .lineage
                 .begin_recomputation(*first, TaskId(*sequence), tasks);
         }
         // The `+ 1` is the session's own reference. Add it before releasing the session's previous
         // submit, which may hold the only other reference to the same template.
-        self.add_users(*template, tasks.len() as u64 + 1);
+        self.add_template_refs(*template, tasks.len() as u64 + 1);
         // One submit may span several records, so merge those with the same sequence number.
         let same_submit = self
             .sessions
@@ -483,7 +483,7 @@ impl DurableState {
         if let Some(session) = self.sessions.get(&id)
             && self.ended_sessions.insert(id)
         {
-            self.remove_user(session.template);
+            self.remove_template_ref(session.template);
         }
     }
 
@@ -499,8 +499,13 @@ impl DurableState {
         self.open_weight += template.weight();
         self.failure_counts.add_template(template);
         let template = Arc::clone(template);
-        self.templates
-            .insert(id, SharedTemplate { template, users: 0 });
+        self.templates.insert(
+            id,
+            SharedTemplate {
+                template,
+                ref_count: 0,
+            },
+        );
     }
 
     /// Adds an open task. The caller counts the task's reference to its template.
@@ -575,7 +580,7 @@ impl DurableState {
             .lineage
             .record_outcome(outcome, &shared.template, body, is_kept)
         {
-            self.replace_outputs(producer, changed);
+            self.abandon_lost_outputs(producer, changed);
             // Count a recomputation as delivered, because no user is waiting for it.
             self.delivered += 1;
         } else {
@@ -593,7 +598,7 @@ impl DurableState {
             }
         }
         // Release the template last, because `keep_failed` above may still need it.
-        self.remove_user(task.template);
+        self.remove_template_ref(task.template);
     }
 
     fn add_overlapped(&mut self, task: TaskId) {
@@ -605,7 +610,7 @@ impl DurableState {
 
     /// Gives up the lost outputs that a recomputation did not reproduce. A site that reconnects
     /// with these outputs deletes them.
-    fn replace_outputs(&mut self, producer: Option<TaskId>, changed: crate::Recomputed) {
+    fn abandon_lost_outputs(&mut self, producer: Option<TaskId>, changed: crate::Recomputed) {
         for digest in &changed.lost {
             let copy = self
                 .site_outputs
@@ -629,12 +634,12 @@ impl DurableState {
     /// Keeps a failed task and its inputs, so that it can run again.
     pub(crate) fn keep_failed(&mut self, task: TaskId, failed: OpenTask) {
         self.add_references(failed.body.files());
-        self.add_users(failed.template, 1);
+        self.add_template_refs(failed.template, 1);
         if self.end_state(task) != KnownState::Cancelled {
             self.unsuccessful.add((task, task), KnownState::Failed);
         }
         let dropped = self.failed.add(task, failed);
-        dropped.iter().for_each(|task| self.release(task));
+        dropped.iter().for_each(|task| self.release_failed(task));
     }
 
     /// Reopens a failed task under the number `new`. If `new` is already in use, a user has
@@ -660,15 +665,15 @@ impl DurableState {
                 }
                 self.wait_for_retries(task, new);
             }
-            Some(failed) => self.release(&failed),
+            Some(failed) => self.release_failed(&failed),
             None => {}
         }
     }
 
     /// Releases a failed task's template and inputs when it is no longer kept for a retry.
-    pub(crate) fn release(&mut self, task: &OpenTask) {
+    pub(crate) fn release_failed(&mut self, task: &OpenTask) {
         self.remove_references(task.body.files());
-        self.remove_user(task.template);
+        self.remove_template_ref(task.template);
     }
 
     fn deliver(&mut self, task: TaskId) {
@@ -686,18 +691,18 @@ impl DurableState {
         }
     }
 
-    pub(crate) fn add_users(&mut self, template: TemplateId, users: u64) {
+    pub(crate) fn add_template_refs(&mut self, template: TemplateId, count: u64) {
         if let Some(shared) = self.templates.get_mut(&template) {
-            shared.users += users;
+            shared.ref_count += count;
         }
     }
 
-    pub(super) fn remove_user(&mut self, template: TemplateId) {
+    pub(super) fn remove_template_ref(&mut self, template: TemplateId) {
         let Some(shared) = self.templates.get_mut(&template) else {
             return;
         };
-        shared.users -= 1;
-        if shared.users == 0
+        shared.ref_count -= 1;
+        if shared.ref_count == 0
             && let Some(shared) = self.templates.remove(&template)
         {
             self.remove_references(shared.template.files());

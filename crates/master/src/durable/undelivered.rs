@@ -18,11 +18,11 @@ use crate::views::task_states::state_of;
 
 /// Undelivered outcomes by task.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct UndeliveredOutcomes(SeqMap<TaskId, WaitingOutcome>);
+pub struct UndeliveredOutcomes(SeqMap<TaskId, UndeliveredOutcome>);
 
 /// An undelivered outcome.
 #[derive(Debug)]
-pub(crate) enum WaitingOutcome {
+pub(crate) enum UndeliveredOutcome {
     Decoded(Outcome),
     Encoded(EncodedOutcome),
 }
@@ -51,16 +51,16 @@ impl UndeliveredOutcomes {
 
     /// Returns a task's outcome, decoding it if necessary.
     pub fn get(&self, task: &TaskId) -> Option<Cow<'_, Outcome>> {
-        self.0.get(task).map(WaitingOutcome::outcome)
+        self.0.get(task).map(UndeliveredOutcome::outcome)
     }
 
     /// Returns the outcomes in the order of their tasks.
     pub fn values(&self) -> impl Iterator<Item = Cow<'_, Outcome>> {
-        self.0.values().map(WaitingOutcome::outcome)
+        self.0.values().map(UndeliveredOutcome::outcome)
     }
 
     /// Returns the underlying map, for queries that need no decoding.
-    pub(crate) fn by_task(&self) -> &SeqMap<TaskId, WaitingOutcome> {
+    pub(crate) fn by_task(&self) -> &SeqMap<TaskId, UndeliveredOutcome> {
         &self.0
     }
 
@@ -68,34 +68,35 @@ impl UndeliveredOutcomes {
     pub(crate) fn range(
         &self,
         tasks: RangeInclusive<TaskId>,
-    ) -> impl Iterator<Item = (TaskId, &WaitingOutcome)> {
+    ) -> impl Iterator<Item = (TaskId, &UndeliveredOutcome)> {
         self.0.range(tasks)
     }
 
     pub(crate) fn insert(&mut self, outcome: Outcome) {
         self.0
-            .insert(outcome.task, WaitingOutcome::Decoded(outcome));
+            .insert(outcome.task, UndeliveredOutcome::Decoded(outcome));
     }
 
     /// Adds an outcome in the compact form, for when it is not expected to be delivered soon.
     pub(crate) fn insert_encoded(&mut self, outcome: Outcome) {
-        self.0.insert(outcome.task, WaitingOutcome::encode(outcome));
+        self.0
+            .insert(outcome.task, UndeliveredOutcome::encode(outcome));
     }
 
     pub(crate) fn remove(&mut self, task: &TaskId) -> Option<Outcome> {
         Some(match self.0.remove(task)? {
-            WaitingOutcome::Decoded(outcome) => outcome,
-            WaitingOutcome::Encoded(encoded) => encoded.decode(),
+            UndeliveredOutcome::Decoded(outcome) => outcome,
+            UndeliveredOutcome::Encoded(encoded) => encoded.decode(),
         })
     }
 }
 
-impl WaitingOutcome {
+impl UndeliveredOutcome {
     /// Encodes an outcome if it has a run result. The outputs are split off and stay decoded.
     ///
     /// A result from an older worker may list its files in another layout (a non-default
     /// `list_layout`). Its outputs cannot be split off, so it is not encoded.
-    fn encode(mut outcome: Outcome) -> WaitingOutcome {
+    fn encode(mut outcome: Outcome) -> UndeliveredOutcome {
         let outputs = match &mut outcome.kind {
             OutcomeKind::Ran {
                 ran: run_result, ..
@@ -103,13 +104,13 @@ impl WaitingOutcome {
                 take(&mut Arc::make_mut(run_result).outputs)
             }
             OutcomeKind::Ran { .. } | OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => {
-                return WaitingOutcome::Decoded(outcome);
+                return UndeliveredOutcome::Decoded(outcome);
             }
         };
         let output_dir = outcome.output_dir.take();
         let mut bytes = Vec::new();
         tagged::append(&outcome, &mut bytes);
-        WaitingOutcome::Encoded(EncodedOutcome {
+        UndeliveredOutcome::Encoded(EncodedOutcome {
             // Copy instead of shrinking the vector, to get an exact allocation without fragmenting
             // the heap.
             bytes: bytes.as_slice().into(),
@@ -121,35 +122,35 @@ impl WaitingOutcome {
 
     pub fn outcome(&self) -> Cow<'_, Outcome> {
         match self {
-            WaitingOutcome::Decoded(outcome) => Cow::Borrowed(outcome),
-            WaitingOutcome::Encoded(encoded) => Cow::Owned(encoded.decode()),
+            UndeliveredOutcome::Decoded(outcome) => Cow::Borrowed(outcome),
+            UndeliveredOutcome::Encoded(encoded) => Cow::Owned(encoded.decode()),
         }
     }
 
     pub fn state(&self) -> KnownState {
         match self {
-            WaitingOutcome::Decoded(outcome) => state_of(outcome),
-            WaitingOutcome::Encoded(encoded) => encoded.state,
+            UndeliveredOutcome::Decoded(outcome) => state_of(outcome),
+            UndeliveredOutcome::Encoded(encoded) => encoded.state,
         }
     }
 
     /// Returns the task's outputs, or `None` if it ended without an accepted run.
     pub fn outputs(&self) -> Option<&[ReturnedFile]> {
         match self {
-            WaitingOutcome::Decoded(outcome) => outputs_of(outcome),
-            WaitingOutcome::Encoded(encoded) => Some(&encoded.outputs),
+            UndeliveredOutcome::Decoded(outcome) => outputs_of(outcome),
+            UndeliveredOutcome::Encoded(encoded) => Some(&encoded.outputs),
         }
     }
 }
 
 /// Compares the decoded outcomes, because a compaction may change how an outcome is stored.
-impl PartialEq for WaitingOutcome {
-    fn eq(&self, other: &WaitingOutcome) -> bool {
+impl PartialEq for UndeliveredOutcome {
+    fn eq(&self, other: &UndeliveredOutcome) -> bool {
         self.outcome() == other.outcome()
     }
 }
 
-impl Eq for WaitingOutcome {}
+impl Eq for UndeliveredOutcome {}
 
 impl EncodedOutcome {
     fn decode(&self) -> Outcome {
@@ -248,18 +249,18 @@ mod tests {
         let mut outcomes = UndeliveredOutcomes::default();
         for original in (0..32).map(outcome) {
             outcomes.insert_encoded(original.clone());
-            let waiting = outcomes
+            let stored = outcomes
                 .by_task()
                 .get(&original.task)
                 .expect("the outcome is stored");
-            assert_eq!(*waiting.outcome(), original);
-            assert_eq!(waiting.state(), state_of(&original));
-            assert_eq!(waiting.outputs(), outputs_of(&original));
-            match waiting {
-                WaitingOutcome::Encoded(encoded) => {
+            assert_eq!(*stored.outcome(), original);
+            assert_eq!(stored.state(), state_of(&original));
+            assert_eq!(stored.outputs(), outputs_of(&original));
+            match stored {
+                UndeliveredOutcome::Encoded(encoded) => {
                     assert!(encoded.bytes.len() < 128, "{encoded:?}")
                 }
-                WaitingOutcome::Decoded(decoded) => assert_eq!(outputs_of(decoded), None),
+                UndeliveredOutcome::Decoded(decoded) => assert_eq!(outputs_of(decoded), None),
             }
             assert_eq!(outcomes.remove(&original.task), Some(original));
         }

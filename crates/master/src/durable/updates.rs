@@ -31,8 +31,8 @@ impl DurableState {
         for task in moved.ranges.iter().copied().flat_map(tasks_of) {
             if let Some(open_task) = self.open.get_mut(&task) {
                 let old_template = std::mem::replace(&mut open_task.template, moved.template);
-                self.add_users(moved.template, 1);
-                self.remove_user(old_template);
+                self.add_template_refs(moved.template, 1);
+                self.remove_template_ref(old_template);
             }
         }
     }

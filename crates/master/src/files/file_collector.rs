@@ -15,9 +15,9 @@ use crate::files::file_timers::FileTimers;
 #[derive(Debug, Default)]
 pub(crate) struct FileCollector {
     /// Files that were announced for a future submit, with the time until which they are kept.
-    announced: FileTimers,
+    protected_until: FileTimers,
     /// Pairs of an announced file and the id of an open connection that announced it.
-    senders: BTreeSet<(Digest, u64)>,
+    announcements: BTreeSet<(Digest, u64)>,
     /// The announced files whose last connection has broken.
     orphaned: BTreeSet<Digest>,
     /// How much the grace period is shortened because the disk is low on space.
@@ -41,25 +41,25 @@ impl FileCollector {
 
     /// Protects an announced file until a submit refers to it. The client on this connection was
     /// told that the master has the file, and relies on that.
-    pub fn keep_for_submit(&mut self, now: Time, digest: Digest, sender: u64) {
-        self.announced.set(now + ANNOUNCED_GRACE, digest);
-        self.senders.insert((digest, sender));
+    pub fn keep_for_submit(&mut self, now: Time, digest: Digest, connection: u64) {
+        self.protected_until.set(now + ANNOUNCED_GRACE, digest);
+        self.announcements.insert((digest, connection));
         self.orphaned.remove(&digest);
     }
 
     /// Releases the files that a connection announced. If the connection broke, the user may
     /// reconnect and upload the rest, so the files stay until their protection expires or the disk
     /// is full.
-    pub fn end_sender(&mut self, sender: u64, may_reconnect: bool) {
+    pub fn end_connection(&mut self, connection: u64, may_reconnect: bool) {
         let announcements = Vec::from_iter(
-            self.senders
+            self.announcements
                 .iter()
-                .filter(|(_, other)| *other == sender)
+                .filter(|(_, other)| *other == connection)
                 .copied(),
         );
-        for (digest, sender) in announcements {
-            self.senders.remove(&(digest, sender));
-            if self.first_sender(digest).is_some() {
+        for (digest, connection) in announcements {
+            self.announcements.remove(&(digest, connection));
+            if self.first_announcement(digest).is_some() {
                 continue;
             }
             if may_reconnect {
@@ -85,20 +85,20 @@ impl FileCollector {
 
     /// Returns whether a file is protected for an upcoming submit.
     pub fn is_announced(&self, digest: Digest) -> bool {
-        self.announced.contains(digest)
+        self.protected_until.contains(digest)
     }
 
     fn end_announcement(&mut self, digest: Digest) {
-        while let Some(entry) = self.first_sender(digest) {
-            self.senders.remove(&entry);
+        while let Some(entry) = self.first_announcement(digest) {
+            self.announcements.remove(&entry);
         }
         self.orphaned.remove(&digest);
-        self.announced.remove(digest);
+        self.protected_until.remove(digest);
         self.candidates.push(digest);
     }
 
-    fn first_sender(&self, digest: Digest) -> Option<(Digest, u64)> {
-        self.senders
+    fn first_announcement(&self, digest: Digest) -> Option<(Digest, u64)> {
+        self.announcements
             .range((digest, 0)..=(digest, u64::MAX))
             .next()
             .copied()
@@ -107,8 +107,8 @@ impl FileCollector {
     /// Shortens a file's protection now that a submit refers to it. Protection does not end at
     /// once, because the next submit may have announced the same file.
     pub fn mark_submitted(&mut self, now: Time, digest: Digest) {
-        if self.announced.contains(digest) {
-            self.announced.set(now + NEXT_SUBMIT_GRACE, digest);
+        if self.protected_until.contains(digest) {
+            self.protected_until.set(now + NEXT_SUBMIT_GRACE, digest);
         }
     }
 
@@ -119,7 +119,7 @@ impl FileCollector {
 
     /// Takes the deduplicated candidates, including announced files whose submit is overdue.
     pub fn take_candidates(&mut self, now: Time) -> Vec<Digest> {
-        while let Some(digest) = self.announced.pop_due(now) {
+        while let Some(digest) = self.protected_until.pop_due(now) {
             self.end_announcement(digest);
         }
         let mut candidates = std::mem::take(&mut self.candidates);
@@ -147,7 +147,9 @@ impl FileCollector {
     /// belong to a result that is being downloaded.
     pub fn pop_due_in_store(&mut self, now: Time, arrivals: &Arrivals) -> Option<Digest> {
         std::iter::from_fn(|| self.due_in_store.pop_due(now + self.grace_reduction)).find(
-            |digest| arrivals.reference_count(*digest) == 0 && !self.announced.contains(*digest),
+            |digest| {
+                arrivals.reference_count(*digest) == 0 && !self.protected_until.contains(*digest)
+            },
         )
     }
 
@@ -164,7 +166,7 @@ impl FileCollector {
         });
         [
             local,
-            self.announced.deadline(),
+            self.protected_until.deadline(),
             self.due_at_sites.deadline(),
         ]
         .into_iter()

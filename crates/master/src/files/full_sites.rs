@@ -20,17 +20,17 @@ pub(crate) struct FullSites {
     /// The link over which each output is being downloaded.
     moving: BTreeMap<Digest, LinkId>,
     /// Whether the full sites must be checked again for outputs to move.
-    is_stale: bool,
+    needs_check: bool,
 }
 
 impl FullSites {
     /// Requests another check for outputs to move.
-    pub fn mark_stale(&mut self) {
-        self.is_stale = true;
+    pub fn request_check(&mut self) {
+        self.needs_check = true;
     }
 
-    pub(super) fn take_stale(&mut self) -> bool {
-        std::mem::take(&mut self.is_stale)
+    pub(super) fn take_check_request(&mut self) -> bool {
+        std::mem::take(&mut self.needs_check)
     }
 
     /// Abandons the moves that used a lost link.
@@ -94,7 +94,7 @@ impl FullSites {
             return;
         }
         self.moving.remove(&digest);
-        self.is_stale = true;
+        self.needs_check = true;
         let holder = journal
             .state()
             .site_outputs

@@ -20,7 +20,7 @@ use crate::{DurableState, Effect, MasterEvent};
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct OutputCache {
     outputs: BTreeMap<TaskId, Vec<ReturnedFile>>,
-    files: usize,
+    file_count: usize,
     pub bytes: u64,
 }
 
@@ -34,7 +34,7 @@ pub(crate) struct CacheEviction {
     /// Tasks whose outputs are due for eviction, but are kept because a failed task needs them.
     pinned: BTreeSet<TaskId>,
     /// The `(file count, bytes)` of the pinned outputs, which do not count against the limits.
-    pinned_size: (usize, u64),
+    pinned_files_and_bytes: (usize, u64),
     /// Tasks with an output that was missing from the store at startup.
     incomplete: BTreeSet<TaskId>,
 }
@@ -83,7 +83,7 @@ impl CacheEviction {
                 .collect(),
             due: due.into(),
             pinned: BTreeSet::new(),
-            pinned_size: (0, 0),
+            pinned_files_and_bytes: (0, 0),
         }
     }
 
@@ -103,15 +103,19 @@ impl CacheEviction {
         if self.pinned.is_empty() {
             return;
         }
-        let needed_by_retries = state.awaited_by_failed();
+        let needed_by_retries = state.needed_by_retries();
         let pinned = std::mem::take(&mut self.pinned).into_iter();
         let (needed, unneeded): (BTreeSet<_>, _) =
             pinned.partition(|task| needed_by_retries.contains(task));
         self.pinned = needed;
         for task in unneeded {
             let outputs = state.output_cache.get(task).unwrap_or_default();
-            self.pinned_size.0 = self.pinned_size.0.saturating_sub(outputs.len());
-            self.pinned_size.1 = self.pinned_size.1.saturating_sub(disk_bytes(outputs));
+            self.pinned_files_and_bytes.0 =
+                self.pinned_files_and_bytes.0.saturating_sub(outputs.len());
+            self.pinned_files_and_bytes.1 = self
+                .pinned_files_and_bytes
+                .1
+                .saturating_sub(disk_bytes(outputs));
             self.due.push_front((Time(0), task));
         }
     }
@@ -132,9 +136,11 @@ impl CacheEviction {
         let is_disk_full = disk.is_full(now, arrivals);
         let state = journal.state();
         let cache = &state.output_cache;
-        let mut files = cache.files.saturating_sub(self.pinned_size.0);
-        let mut bytes = cache.bytes.saturating_sub(self.pinned_size.1);
-        let (mut dropped, mut needed_by_retries) = (Vec::new(), None);
+        let mut files = cache
+            .file_count
+            .saturating_sub(self.pinned_files_and_bytes.0);
+        let mut bytes = cache.bytes.saturating_sub(self.pinned_files_and_bytes.1);
+        let (mut evicted, mut needed_by_retries) = (Vec::new(), None);
         while let Some(&(at, task)) = self.due.front() {
             let is_over_limit = files > OUTPUT_CACHE_FILES_MAX
                 || bytes > self.bytes_max.min(disk.cache_bytes_max());
@@ -148,16 +154,16 @@ impl CacheEviction {
             files = files.saturating_sub(outputs.len());
             bytes = bytes.saturating_sub(disk_bytes(outputs));
             let needed_by_retries =
-                needed_by_retries.get_or_insert_with(|| state.awaited_by_failed());
+                needed_by_retries.get_or_insert_with(|| state.needed_by_retries());
             // Pin the outputs that a retry needs, unless some of their files are already missing.
             if !needed_by_retries.contains(&task) || self.incomplete.remove(&task) {
-                dropped.push(task);
+                evicted.push(task);
             } else if self.pinned.insert(task) {
-                self.pinned_size.0 += outputs.len();
-                self.pinned_size.1 += disk_bytes(outputs);
+                self.pinned_files_and_bytes.0 += outputs.len();
+                self.pinned_files_and_bytes.1 += disk_bytes(outputs);
             }
         }
-        for tasks in dropped.chunks(BATCH_MAX) {
+        for tasks in evicted.chunks(BATCH_MAX) {
             journal.record(MasterEvent::OutputsDropped(tasks.to_vec()), out);
         }
     }
@@ -179,7 +185,7 @@ impl DurableState {
         let outputs = outputs.to_vec();
         if !outputs.is_empty() {
             stored_files(&outputs).for_each(|file| self.add_reference(file.digest));
-            self.output_cache.files += outputs.len();
+            self.output_cache.file_count += outputs.len();
             self.output_cache.bytes += disk_bytes(&outputs);
             self.output_cache.outputs.insert(task, outputs);
         }
@@ -189,13 +195,13 @@ impl DurableState {
     pub(crate) fn drop_outputs(&mut self, task: TaskId) {
         if let Some(outputs) = self.output_cache.outputs.remove(&task) {
             stored_files(&outputs).for_each(|file| self.remove_reference(file.digest));
-            self.output_cache.files -= outputs.len();
+            self.output_cache.file_count -= outputs.len();
             self.output_cache.bytes -= disk_bytes(&outputs);
         }
     }
 
     /// Returns the tasks whose outputs the retries of failed tasks will read.
-    fn awaited_by_failed(&self) -> BTreeSet<TaskId> {
+    fn needed_by_retries(&self) -> BTreeSet<TaskId> {
         self.failed
             .awaited()
             .map(|task| self.latest_retry(task))

@@ -35,8 +35,8 @@ pub(crate) const READ_AGAIN_AFTER: Span = Span::secs(5);
 #[derive(Debug, Default)]
 pub(crate) struct DataRequests {
     request_count: u64,
-    pending: BTreeMap<u64, UserDataRequest>,
-    checks: BTreeMap<u64, WriteCheck>,
+    lookups: BTreeMap<u64, DataLookup>,
+    write_checks: BTreeMap<u64, WriteCheck>,
 }
 
 /// A pending check, on behalf of a user, of whether a site allows writing to a path.
@@ -50,7 +50,7 @@ struct WriteCheck {
 
 /// A pending request to a foreman to look up a file.
 #[derive(Debug)]
-pub(crate) struct UserDataRequest {
+pub(crate) struct DataLookup {
     pub requester: Requester,
     pub place: DataPlace,
     foreman: LinkId,
@@ -85,13 +85,13 @@ impl DataRequests {
         let found = match children.link_to_site(&place.site) {
             // Refuse while a task is due to write this path, because the user would get stale
             // contents.
-            _ if state.destinations.covers(&place) => Err(DataUnavailable::BeingWritten),
+            _ if state.destinations.overlaps(&place) => Err(DataUnavailable::BeingWritten),
             None => Err(DataUnavailable::NoSite),
             Some(foreman) => {
                 let requester = Requester::User(link, request_id);
                 return self.ask(
                     state,
-                    UserDataRequest {
+                    DataLookup {
                         requester,
                         place,
                         foreman,
@@ -138,7 +138,7 @@ impl DataRequests {
         };
         self.request_count += 1;
         let forwarded_id = FIRST_DATA_REQUEST + self.request_count;
-        self.checks.insert(
+        self.write_checks.insert(
             forwarded_id,
             WriteCheck {
                 user,
@@ -163,7 +163,7 @@ impl DataRequests {
     /// Forwards a foreman's answer to a write check to the user who asked, if any.
     pub fn answer_check(&mut self, link: LinkId, answer: DataWritten, out: &mut Vec<Effect>) {
         if let Some(check) = self
-            .checks
+            .write_checks
             .get(&answer.ask)
             .filter(|check| check.foreman == link)
         {
@@ -174,7 +174,7 @@ impl DataRequests {
                     ..answer
                 },
             ));
-            self.checks.remove(&answer.ask);
+            self.write_checks.remove(&answer.ask);
         }
     }
 
@@ -200,11 +200,11 @@ impl DataRequests {
         };
         let requester = Requester::Lost(digest);
         if self
-            .pending
+            .lookups
             .values()
             .all(|request| request.requester != requester)
         {
-            let request = UserDataRequest {
+            let request = DataLookup {
                 requester,
                 place: DataPlace {
                     site: site.clone(),
@@ -231,19 +231,19 @@ impl DataRequests {
     }
 
     /// Takes the request that the foreman at `link` has answered.
-    pub fn take_answered(&mut self, link: LinkId, request_id: u64) -> Option<UserDataRequest> {
-        self.pending
+    pub fn take_answered(&mut self, link: LinkId, request_id: u64) -> Option<DataLookup> {
+        self.lookups
             .get(&request_id)
             .filter(|request| request.foreman == link)?;
-        self.pending.remove(&request_id)
+        self.lookups.remove(&request_id)
     }
 
     /// Fails the requests that used a lost link. Returns the files that the master must request
     /// again.
     pub fn disconnect(&mut self, link: LinkId, out: &mut Vec<Effect>) -> Vec<Digest> {
-        self.checks.retain(|_, check| check.user != link);
+        self.write_checks.retain(|_, check| check.user != link);
         // `answer_check` ignores the checks that were sent over other links.
-        for request_id in Vec::from_iter(self.checks.keys().copied()) {
+        for request_id in Vec::from_iter(self.write_checks.keys().copied()) {
             self.answer_check(
                 link,
                 DataWritten {
@@ -253,7 +253,7 @@ impl DataRequests {
                 out,
             );
         }
-        let (pending, mut unanswered) = (&mut self.pending, Vec::new());
+        let (pending, mut unanswered) = (&mut self.lookups, Vec::new());
         pending.retain(
             |_, request| !matches!(request.requester, Requester::User(user, _) if user == link),
         );
@@ -281,7 +281,7 @@ impl DataRequests {
     fn ask(
         &mut self,
         state: &DurableState,
-        request: UserDataRequest,
+        request: DataLookup,
         person: Option<&str>,
         out: &mut Vec<Effect>,
     ) {
@@ -295,7 +295,7 @@ impl DataRequests {
             person: person.map(str::to_owned),
         };
         out.push(send_now(request.foreman, find));
-        self.pending.insert(request_id, request);
+        self.lookups.insert(request_id, request);
     }
 }
 
@@ -346,11 +346,12 @@ pub(crate) fn insert_data_paths(
                 .child_at(*link)
                 .is_some_and(|child| foreman_peer(children, child).is_some())
         {
-            let shared = assign
+            let template_inputs = assign
                 .templates
                 .iter()
                 .flat_map(|(_, template)| template.files());
-            let inputs = shared.chain(assign.tasks.iter().flat_map(|task| task.body.files()));
+            let inputs =
+                template_inputs.chain(assign.tasks.iter().flat_map(|task| task.body.files()));
             let paths =
                 inputs.filter_map(|input| state.data_paths.get_key_value(&input.file.digest));
             let paths = BTreeMap::from_iter(paths.map(|(digest, path)| (*digest, path.clone())));

@@ -98,7 +98,7 @@ impl Files {
         let digests: Vec<Digest> = files.iter().map(|file| file.digest).collect();
         if !files.is_empty() {
             journal.record(MasterEvent::Kept(peer, files), out);
-            self.full_sites.mark_stale();
+            self.full_sites.request_check();
             self.collector.add_candidates(digests.iter().copied());
         }
         digests

@@ -110,7 +110,7 @@ impl Master {
         // No connection survives a restart, so all sessions have ended.
         let sessions = self.state().sessions.keys().copied().collect();
         end_sessions(&mut self.journal, sessions, out);
-        self.journal.log_replayed(out);
+        self.journal.write_unlogged(out);
         // Evict now. Otherwise a task could be given a cached output whose file is missing from the
         // store.
         let arrivals = &self.attempts.leases.arrivals;
@@ -341,14 +341,14 @@ impl Master {
         match event {
             StoreEvent::Measured(space) => {
                 files.disk.set_space(now, journal.state(), space);
-                files.full_sites.mark_stale();
+                files.full_sites.request_check();
             }
             StoreEvent::Stalls(stalls) => self.is_stalled = stalls.holds_work,
             // Nothing can be cleaned: the master's store is not a cache, so a deleted file could
             // not be fetched again.
             StoreEvent::CleanRequested => {}
             StoreEvent::SenderGone { sender, may_return } => {
-                files.collector.end_sender(sender, may_return)
+                files.collector.end_connection(sender, may_return)
             }
             StoreEvent::Saved(pack) => {
                 // A pack holds the stdout and stderr of undelivered outcomes. It may already be

@@ -62,7 +62,7 @@ impl Master {
         let child = disconnect_child(now, state, leases, link);
         if let Some(peer) = child.and_then(|child| foreman_peer(&leases.children, child)) {
             // Record when the foreman disconnected.
-            awaited_outputs.absent_since(peer.clone(), now);
+            awaited_outputs.disconnected_since(peer.clone(), now);
         }
         // Tasks may be waiting for outputs that this site holds. Start a timeout for each of these
         // files, after which the file is recomputed.
@@ -108,7 +108,7 @@ impl Master {
                 .intermediate_outputs
                 .set_disk_full(peer, offer.is_disk_full);
             if offer.is_disk_full {
-                files.full_sites.mark_stale();
+                files.full_sites.request_check();
             }
         }
         views.logged_slots.mark_changed(child);
@@ -123,7 +123,7 @@ impl Master {
         } = &mut self.attempts.leases;
         children.set_time_left(now, link, time_left, sched);
         self.views
-            .note_activity(now, |table| table.set_end(link, now + time_left));
+            .note_activity(now, |table| table.set_exit_time(link, now + time_left));
     }
 
     /// Reconciles the attempts that a child lists with the attempts that it should hold.

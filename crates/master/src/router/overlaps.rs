@@ -23,7 +23,7 @@ impl Master {
             // The task is unfinished. Fail it, unless it is not an in-place task or still waits for
             // its predecessors.
             if template.in_place.is_some() && !state.is_dependent(task) {
-                let attempts = leases
+                let attempt_count = leases
                     .tasks()
                     .get(task)
                     .map_or(0, |live| live.begun_attempts());
@@ -31,7 +31,7 @@ impl Master {
                 let kind = OutcomeKind::GivenUp(Failure::Overlapped);
                 self.record_outcome_if_any(
                     now,
-                    Some(outcome_without_site(task, kind, attempts)),
+                    Some(outcome_without_site(task, kind, attempt_count)),
                     out,
                 );
             }

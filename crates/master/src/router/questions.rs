@@ -211,7 +211,7 @@ impl Master {
             calling_tasks: &self.views.calling_tasks,
             phases: self.phase_view(),
             recovery: self.attempts.queues.recovery(),
-            cut_tasks: &self.attempts.queues.job_ends,
+            job_ends: &self.attempts.queues.job_ends,
             pools: &self.views.pools,
             owner: self.owner(),
             wall: self.config.wall,

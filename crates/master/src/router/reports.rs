@@ -36,7 +36,7 @@ impl Master {
         for report in frame.reports {
             let (state, task, end) = (self.state(), report.task, report.end);
             let attempt = state.attempt(task, report.attempt_no);
-            if !state.successors.is_empty() && !state.awaited_by(task).is_empty() {
+            if !state.successors.is_empty() && !state.open_predecessors_of(task).is_empty() {
                 // This task still waits for predecessors, whose results may have come earlier in
                 // this frame. Record those outcomes first.
                 self.record_outcomes(now, std::mem::take(&mut outcomes), out);
@@ -159,14 +159,14 @@ impl Master {
         mut run: ReportedRun,
         out: &mut Vec<Effect>,
     ) -> Option<Outcome> {
-        let attempts = self
+        let attempt_count = self
             .attempts
             .settle_run(now, &mut self.journal, &mut run, out)?;
         let (state, leases) = (self.journal.state(), &mut self.attempts.leases);
         self.files
             .unrecorded
             .add_run(state, &mut leases.sites(), &run);
-        Some(leases.conclude(state, run, attempts))
+        Some(leases.conclude(state, run, attempt_count))
     }
 
     pub(super) fn finish_fetch(
@@ -181,23 +181,23 @@ impl Master {
         let leases = &mut self.attempts.leases;
         let sites = &mut leases.sites();
         match sites.arrivals.fetches.finish(link, digest, result, out) {
-            ResultFetchEnd::Stored(file, waiting) => {
+            ResultFetchEnd::Stored(file, waiting_tasks) => {
                 files
                     .full_sites
                     .end_move(journal, sites, link, digest, Some(file), out);
                 // Let the garbage collector check the file, because the result that needed it may
                 // have been dropped during the download.
                 files.collector.add_candidates([digest]);
-                let mut complete = Vec::new();
-                for task in waiting {
+                let mut outcomes = Vec::new();
+                for task in waiting_tasks {
                     if self.attempts.leases.add_arrived_file(link, digest, task) {
-                        complete.extend(self.accept_arrived(now, task, out));
+                        outcomes.extend(self.accept_arrived(now, task, out));
                     }
                 }
-                self.record_outcomes(now, complete, out);
+                self.record_outcomes(now, outcomes, out);
                 self.requeue_waiting(digest);
             }
-            ResultFetchEnd::Failed(waiting) => {
+            ResultFetchEnd::Failed(waiting_tasks) => {
                 files
                     .full_sites
                     .end_move(journal, sites, link, digest, None, out);
@@ -206,7 +206,7 @@ impl Master {
                 } else {
                     self.requeue_waiting(digest);
                 }
-                for task in waiting {
+                for task in waiting_tasks {
                     let (state, leases) = (self.journal.state(), &mut self.attempts.leases);
                     if leases.give_up_result(state, link, digest, task) {
                         self.lose_attempt(now, task, Loss::NotStaged, out);

@@ -42,7 +42,7 @@ impl Master {
         let (state, attempts) = (self.journal.state(), &mut self.attempts);
         let awaited_outputs = &mut self.chains.awaited_outputs;
         if let Some(peer) = &foreman_peer(&attempts.leases.children, child).cloned() {
-            awaited_outputs.note_return(peer);
+            awaited_outputs.note_reconnect(peer);
             for file in outputs_at(state, peer) {
                 attempts.leases.sched.add_file(child, file);
                 awaited_outputs.requeue(state, attempts, file.digest);

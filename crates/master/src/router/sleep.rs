@@ -10,7 +10,7 @@ impl Master {
     /// If the process slept, extends the timeouts for disconnected sites by that time. For example,
     /// a heartbeat tick that comes 60 s late extends them by 60 s.
     pub(super) fn discount_sleep(&mut self, now: Time) {
-        let Some(due) = self.heartbeat.take_if(|due| *due <= now) else {
+        let Some(due) = self.next_heartbeat.take_if(|due| *due <= now) else {
             return;
         };
         let slept = now.since(due);
@@ -27,11 +27,11 @@ impl Master {
         let is_waiting = self.attempts.leases.children.deadline().is_some()
             || self.attempts.queues.recovery().is_some()
             || self.chains.awaited_outputs.deadline().is_some();
-        self.heartbeat = is_waiting.then_some(now + HEARTBEAT_INTERVAL);
+        self.next_heartbeat = is_waiting.then_some(now + HEARTBEAT_INTERVAL);
     }
 
     pub(super) fn heartbeat_deadline(&self) -> Option<Deadline> {
-        self.heartbeat.map(|at| Deadline {
+        self.next_heartbeat.map(|at| Deadline {
             at,
             why: "the master checks whether it has slept",
         })

@@ -80,11 +80,11 @@ impl Master {
                 keys: Vec::new(),
             });
         }
-        let (mut count, mut keyed) = (0, Vec::new());
+        let (mut count, mut keyed_tasks) = (0, Vec::new());
         for group in groups {
             count += u32::try_from(group.tasks.len()).unwrap_or(u32::MAX);
             if has_keys {
-                keyed.extend(self.submit_keyed(now, &sender, group, out));
+                keyed_tasks.extend(self.submit_keyed(now, &sender, group, out));
             } else {
                 self.add_group(now, &sender, group, out);
             }
@@ -92,7 +92,7 @@ impl Master {
         let answer = if has_keys {
             Frame::from(KeyedTasks {
                 sequence,
-                tasks: keyed,
+                tasks: keyed_tasks,
             })
         } else {
             reply(Ok((first, count))).into()
@@ -182,8 +182,8 @@ impl Master {
         body: &mut TaskBody,
         out: &mut Vec<Effect>,
     ) {
-        let described = self.state().task_with_template(earlier);
-        let is_in_place = described.is_some_and(|(template, _)| template.in_place.is_some());
+        let description = self.state().task_with_template(earlier);
+        let is_in_place = description.is_some_and(|(template, _)| template.in_place.is_some());
         self.journal
             .record(MasterEvent::KeysReleased(vec![earlier]), out);
         let (state, leases) = (self.journal.state(), &mut self.attempts.leases);
@@ -226,10 +226,10 @@ impl Master {
         let changed = frame.changed.into_iter();
         let continued = BTreeSet::from_iter(changed.filter(|_| frame.changes.continues));
         let Retries {
-            already_retried: known,
-            new,
+            already_retried: earlier_retries,
+            new: new_retries,
         } = number_retries(journal.state(), frame.tasks);
-        for tasks in new.chunks(BATCH_MAX) {
+        for tasks in new_retries.chunks(BATCH_MAX) {
             let first = journal.state().numbering.next_task();
             record_retried(now, journal, attempts, dependents, tasks, &continued, out);
             self.users.watchers.watch_new_tasks(journal.state(), first);
@@ -237,7 +237,11 @@ impl Master {
         self.files.eviction.unpin(journal.state());
         // A retry also covers the tasks that depend on the requested ones, so the list can be long.
         // Limit the reply to one batch. The client looks up the remaining dependents itself.
-        let tasks = known.into_iter().chain(new).take(BATCH_MAX).collect();
+        let tasks = earlier_retries
+            .into_iter()
+            .chain(new_retries)
+            .take(BATCH_MAX)
+            .collect();
         out.push(send_after(journal.last(), link, Retried { tasks }));
     }
 }

@@ -53,7 +53,7 @@ impl Master {
         self.release_dependents(now, out);
         self.recompute_absent(now, out);
         // The dependents of tasks that ended in this step are checked in the next turn.
-        self.needs_tick |= self.chains.dependents.has_due();
+        self.needs_tick |= self.chains.dependents.needs_check();
 
         // 4. Expire cached files. The outputs that successors need are safe, because step 3 has
         //    made them inputs of those tasks.
@@ -147,9 +147,10 @@ impl Master {
         } = dependents.take_released(journal.state(), leases);
         let (classes, intermediate) = (&mut queues.classes, &mut self.files.intermediate_outputs);
         // Pass the outputs of finished predecessors to the tasks that take them as inputs.
-        for (task, met) in met_outputs {
+        for (task, met_dependencies) in met_outputs {
             if !failed.contains_key(&task)
-                && let Err(failure) = give_outputs(journal, classes, intermediate, task, &met, out)
+                && let Err(failure) =
+                    give_outputs(journal, classes, intermediate, task, &met_dependencies, out)
             {
                 failed.insert(task, failure);
             }
@@ -227,7 +228,7 @@ impl Master {
             self.record_outcome_if_any(now, outcome, out);
         }
         let Attempts { leases, queues } = &mut self.attempts;
-        for placement in stragglers.speculative_runs {
+        for placement in stragglers.speculative_copies {
             leases.assign_speculative_run(now, &mut self.journal, &queues.variants, placement, out);
         }
     }

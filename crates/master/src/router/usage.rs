@@ -38,9 +38,9 @@ impl Master {
         };
         // The cost comes from the task's template (its shared settings), which is element `.0`.
         let cost_of = |key: TaskKey| Some(RunCost::of(state.task_with_template(key.task)?.0));
-        let mut entries = Vec::new();
+        let mut charges = Vec::new();
         if let Frame::Activity(Activity::Worker(activity)) = frame {
-            entries = ledger.meter.note_activity(now, worker, activity, cost_of);
+            charges = ledger.meter.note_activity(now, worker, activity, cost_of);
         } else if let Frame::Reports(frame) = frame
             && frame.master == state.master
         {
@@ -56,7 +56,7 @@ impl Master {
                 } else {
                     None
                 };
-                entries.extend(ledger.meter.note_end(
+                charges.extend(ledger.meter.note_end(
                     now,
                     worker,
                     attempt,
@@ -65,7 +65,7 @@ impl Master {
                 ));
             }
         }
-        self.charge(now, link, entries);
+        self.charge(now, link, charges);
     }
 
     /// Charges the running attempts of a worker whose link is lost.
@@ -74,8 +74,8 @@ impl Master {
             && !self.is_draining
             && let Some(worker) = self.attempts.leases.children.worker_at(link)
         {
-            let entries = ledger.meter.disconnect(now, worker);
-            self.charge(now, link, entries);
+            let charges = ledger.meter.disconnect(now, worker);
+            self.charge(now, link, charges);
         }
     }
 
@@ -125,11 +125,11 @@ impl Master {
         }
     }
 
-    fn charge(&mut self, now: Time, link: LinkId, entries: Vec<SiteTask>) {
+    fn charge(&mut self, now: Time, link: LinkId, charges: Vec<SiteTask>) {
         if let Some(ledger) = &mut self.ledger
             && let Some(worker) = self.attempts.leases.children.worker_at(link)
         {
-            for entry in entries {
+            for charge in charges {
                 let project = self
                     .project
                     .as_ref()
@@ -140,7 +140,7 @@ impl Master {
                     &SiteTask {
                         site: worker.site.clone(),
                         project,
-                        ..entry
+                        ..charge
                     },
                 );
             }

@@ -107,7 +107,7 @@ pub(crate) fn number_group(
         let shared = state.templates.get(reused_template);
         shared.is_some_and(|shared| shared.template == template)
     });
-    let (template, contents) = match reused_template {
+    let (template, new_template) = match reused_template {
         Some(reused_template) => (reused_template, None),
         None => (variants.number_template(state), Some(template)),
     };
@@ -115,7 +115,7 @@ pub(crate) fn number_group(
         session: sender.session,
         sequence: sender.sequence,
         template,
-        contents,
+        contents: new_template,
         first,
         tasks,
         part,
@@ -134,20 +134,20 @@ pub(crate) fn accept_tasks(
 ) {
     let (template, first, count) = (submitted.template, submitted.first, submitted.tasks.len());
     let task_inputs = submitted.tasks.iter().flat_map(TaskBody::files);
-    let shared = submitted
+    let shared_inputs = submitted
         .contents
         .iter()
         .flat_map(|template| template.files());
     let site_outputs = &journal.state().site_outputs;
     if task_inputs
-        .chain(shared)
+        .chain(shared_inputs)
         .any(|input| site_outputs.contains_key(&input.file.digest))
     {
         attempts.queues.classes.place_near_outputs(template);
     }
     // Fast path: tasks without dependencies or saved progress all go straight into the template's
     // queue.
-    let is_plain = submitted
+    let can_enqueue_directly = submitted
         .tasks
         .iter()
         .all(|body| body.dependencies.is_empty() && body.progress.is_none());
@@ -160,7 +160,7 @@ pub(crate) fn accept_tasks(
     for task in (first.0..).take(count).map(TaskId) {
         let leases = &mut attempts.leases;
         leases.history.add(now, task, TaskEvent::Submitted);
-        if is_plain {
+        if can_enqueue_directly {
             leases.sched.enqueue(state.key(task), class, None);
         } else {
             await_or_enqueue(state, attempts, dependents, task);

@@ -23,31 +23,32 @@ use crate::durable::snapshot::ITEM_BYTES;
 use crate::journal::MasterJournal;
 use crate::{Amended, DurableState, Effect, MasterEvent};
 
-/// Replaces the inputs of `person`'s failed tasks. `files` has the new shared inputs, and `tasks`
+/// Replaces the inputs of `person`'s failed tasks. `new_template` has the new shared inputs, and `tasks`
 /// has the new inputs of each task.
 pub(crate) fn amend_tasks(
     journal: &mut MasterJournal,
     variants: &mut Variants,
     person: Option<&str>,
-    files: &Template,
+    new_template: &Template,
     tasks: impl Iterator<Item = (TaskId, TaskBody)>,
     out: &mut Vec<Effect>,
 ) {
     let mut by_template: BTreeMap<TemplateId, BTreeMap<TaskId, TaskBody>> = BTreeMap::new();
     // The names of shared inputs that are really outputs of one of the failed tasks.
-    let mut returned = BTreeSet::new();
-    for (task, new) in tasks.filter(|(task, _)| journal.state().submitters.of(*task) == person) {
+    let mut returned_names = BTreeSet::new();
+    for (task, new_body) in tasks.filter(|(task, _)| journal.state().submitters.of(*task) == person)
+    {
         if let Some(failed) = journal.state().failed.get(task) {
             let template = &journal.state().templates[&failed.template].template;
             let outputs = journal.state().outputs_of(task).unwrap_or_default();
-            returned.extend(returned_inputs(
+            returned_names.extend(returned_inputs(
                 template,
                 &failed.body,
                 outputs,
-                &files.inputs,
+                &new_template.inputs,
             ));
-            let body = amended_body(template, &failed.body, outputs, new);
-            if body.weight() + files.weight() + template.weight() <= TASK_BYTES_MAX {
+            let body = amended_body(template, &failed.body, outputs, new_body);
+            if body.weight() + new_template.weight() + template.weight() <= TASK_BYTES_MAX {
                 by_template
                     .entry(failed.template)
                     .or_default()
@@ -60,13 +61,13 @@ pub(crate) fn amend_tasks(
         let needs: Capabilities = tasks.values().map(TaskBody::needs).collect();
         // The first task is representative, because all the tasks have the same options.
         let first = tasks.values().next();
-        let is_kept = |name: &RelPath| {
-            returned.contains(name)
+        let keeps_recorded = |name: &RelPath| {
+            returned_names.contains(name)
                 || first.is_some_and(|body| may_be_task_output(recorded, body, name))
         };
         let amended = Template {
-            inputs: merge_inputs(&recorded.inputs, &files.inputs, is_kept),
-            software: files.software.clone(),
+            inputs: merge_inputs(&recorded.inputs, &new_template.inputs, keeps_recorded),
+            software: new_template.software.clone(),
             body_needs: recorded.body_needs | needs.without(Capabilities::OF_MASTERS),
             ..Template::clone(recorded)
         };
@@ -97,24 +98,24 @@ pub(crate) fn change_options(
 }
 
 /// Journals the new bodies of failed tasks, and their new template if `amended` differs from
-/// `template`.
+/// `template_id`.
 fn record_amended(
     journal: &mut MasterJournal,
     variants: &mut Variants,
-    mut template: TemplateId,
+    mut template_id: TemplateId,
     amended: Template,
     tasks: BTreeMap<TaskId, TaskBody>,
     out: &mut Vec<Effect>,
 ) {
-    let is_new = amended != *journal.state().templates[&template].template;
+    let is_new = amended != *journal.state().templates[&template_id].template;
     let mut contents = is_new.then(|| Arc::new(amended));
     if is_new {
-        template = variants.number_template(journal.state());
+        template_id = variants.number_template(journal.state());
     }
     for tasks in cut(tasks, |(_, body)| body.weight() + ITEM_BYTES) {
         let contents = contents.take();
         let amended = Amended {
-            template,
+            template: template_id,
             contents,
             tasks,
         };
@@ -137,29 +138,30 @@ impl DurableState {
     }
 }
 
-/// Returns the `recorded` body with the user's corrected inputs and software from `new`.
+/// Returns the `recorded` body with the user's corrected inputs and software from `new_body`.
 fn amended_body(
     template: &Template,
     recorded: &TaskBody,
     outputs: &[ReturnedFile],
-    new: TaskBody,
+    new_body: TaskBody,
 ) -> TaskBody {
-    let returned = returned_inputs(template, recorded, outputs, &new.inputs);
+    let returned_names = returned_inputs(template, recorded, outputs, &new_body.inputs);
     // Keep inputs that came from other tasks. Journals from wire version 8 store them among the
     // ordinary inputs.
     let is_from_predecessor = |name: &RelPath| {
-        new.dependencies
+        new_body
+            .dependencies
             .iter()
             .any(|dependency| dependency.input_name() == Some(name))
     };
-    let is_kept = |name: &RelPath| {
+    let keeps_recorded = |name: &RelPath| {
         is_from_predecessor(name)
-            || returned.contains(name)
+            || returned_names.contains(name)
             || may_be_task_output(template, recorded, name)
     };
     TaskBody {
-        inputs: merge_inputs(&recorded.inputs, &new.inputs, is_kept).into(),
-        software: new.software,
+        inputs: merge_inputs(&recorded.inputs, &new_body.inputs, keeps_recorded).into(),
+        software: new_body.software,
         ..recorded.clone()
     }
 }
@@ -206,10 +208,10 @@ fn returned_inputs(
         .iter()
         .map(|output| (&output.name, output.file))
         .collect();
-    let are_packed = outputs.len() > SEPARATE_FILES_MAX;
+    let are_archived = outputs.len() > SEPARATE_FILES_MAX;
     let is_returned = |input: &&InputFile| {
         by_name.get(&input.name) == Some(&input.file)
-            || are_packed
+            || are_archived
                 && template
                     .outputs
                     .iter()
@@ -223,14 +225,14 @@ fn returned_inputs(
         .collect()
 }
 
-/// Takes the `recorded` inputs whose names satisfy `is_kept`, and the `new` inputs otherwise.
+/// Takes the `recorded` inputs whose names satisfy `keeps_recorded`, and the `new` inputs otherwise.
 fn merge_inputs(
     recorded: &[InputFile],
     new: &[InputFile],
-    is_kept: impl Fn(&RelPath) -> bool,
+    keeps_recorded: impl Fn(&RelPath) -> bool,
 ) -> Vec<InputFile> {
-    let new = new.iter().filter(|input| !is_kept(&input.name));
-    new.chain(recorded.iter().filter(|input| is_kept(&input.name)))
+    let new = new.iter().filter(|input| !keeps_recorded(&input.name));
+    new.chain(recorded.iter().filter(|input| keeps_recorded(&input.name)))
         .cloned()
         .collect()
 }

@@ -24,7 +24,7 @@ pub(crate) struct Cancellations {
     /// Requests with tasks left to process, oldest first.
     queue: VecDeque<Cancellation>,
     /// Requests that wait for running tasks to exit.
-    unanswered: Vec<Cancellation>,
+    awaiting_exit: Vec<Cancellation>,
 }
 
 /// A user's request to cancel tasks.
@@ -119,18 +119,18 @@ impl Cancellations {
                 // Calling `stop_attempt` for a task that is already exiting cancels it at once.
                 // Avoid that for a task with `--max-fails`, because the client and the master may
                 // both request a stop for the same failure.
-                let was_stopping = leases.stopping().contains(*task)
+                let is_duplicate_stop = leases.stopping().contains(*task)
                     && state
                         .task_with_template(*task)
                         .is_some_and(|(template, _)| template.failure_limit.is_some());
-                let is_stopping = was_stopping || leases.stop_attempt(now, state, *task);
+                let is_stopping = is_duplicate_stop || leases.stop_attempt(now, state, *task);
                 cancellation.stopping.extend(is_stopping.then_some(*task));
                 !is_stopping
             });
         }
 
         if cancellation.ranges.is_empty() {
-            self.unanswered.push(cancellation);
+            self.awaiting_exit.push(cancellation);
         } else {
             self.queue.push_front(cancellation);
         }
@@ -139,7 +139,7 @@ impl Cancellations {
 
     /// Answers the requests whose tasks have all ended, once the record `lsn` is durable.
     pub fn answer_finished(&mut self, stopping: &StoppingTasks, lsn: Lsn, out: &mut Vec<Effect>) {
-        self.unanswered.retain_mut(|cancellation| {
+        self.awaiting_exit.retain_mut(|cancellation| {
             let tasks = &mut cancellation.stopping;
             tasks.retain(|task| stopping.contains(*task));
             if tasks.is_empty() {
@@ -164,11 +164,11 @@ pub(crate) fn cancel_tasks(
 ) -> Vec<Outcome> {
     let mut outcomes = Vec::new();
     for &task in tasks {
-        let attempts = leases.tasks().get(task).map_or(0, LiveTask::begun_attempts);
-        let kind = cancelled_outcome(state, task, attempts).unwrap_or(OutcomeKind::Cancelled);
+        let attempt_count = leases.tasks().get(task).map_or(0, LiveTask::begun_attempts);
+        let kind = cancelled_outcome(state, task, attempt_count).unwrap_or(OutcomeKind::Cancelled);
         leases.cancel_attempt(state, task);
         leases.history.add(now, task, TaskEvent::Cancelled);
-        outcomes.push(outcome_without_site(task, kind, attempts));
+        outcomes.push(outcome_without_site(task, kind, attempt_count));
     }
     outcomes
 }

@@ -33,7 +33,7 @@ struct Watcher {
     session: Option<u64>,
     /// If set, the link also watches all its user's tasks from this number on, including future
     /// ones.
-    future_from: Option<TaskId>,
+    watches_all_from: Option<TaskId>,
     /// The watched tasks, as sorted and disjoint ranges.
     ranges: Vec<(TaskId, TaskId)>,
     /// The window: outcomes that are sent or about to be sent, and not acknowledged.
@@ -42,7 +42,7 @@ struct Watcher {
     /// digest of the pack that must be loaded first, if any.
     queue: VecDeque<(Outcome, Option<Digest>)>,
     /// The number of watched tasks that have no outcome.
-    open: u64,
+    unfinished_count: u64,
     /// Watched tasks that have finished since outcomes were last sent.
     new: Vec<TaskId>,
     /// Whether there may be unsent outcomes besides those in `new`.
@@ -52,7 +52,9 @@ struct Watcher {
 impl Watchers {
     /// Returns whether the user at `link` watches an unfinished task.
     pub fn is_waiting(&self, link: LinkId) -> bool {
-        self.0.get(&link).is_some_and(|watcher| watcher.open > 0)
+        self.0
+            .get(&link)
+            .is_some_and(|watcher| watcher.unfinished_count > 0)
     }
 
     pub fn connect(&mut self, link: LinkId, person: Person) {
@@ -117,13 +119,13 @@ impl Watchers {
         }
         let name = watcher.person.name.as_deref();
         // An open-ended range means all of the person's tasks, including future tasks.
-        let future_from = ranges
+        let watches_all_from = ranges
             .pop_if(|(_, last)| last.0 == u64::MAX)
             .map(|(first, _)| first);
         if watcher.person.is_limited {
             ranges = state.submitters.ranges_submitted_by(&ranges, name);
         }
-        if let Some(first) = future_from {
+        if let Some(first) = watches_all_from {
             ranges.extend(
                 state
                     .submitters
@@ -134,10 +136,10 @@ impl Watchers {
             .iter()
             .map(|(first, last)| state.open.count(*first..=*last) as u64);
         *watcher = Watcher {
-            open: open.sum(),
+            unfinished_count: open.sum(),
             ranges,
             session: watcher.session,
-            future_from,
+            watches_all_from,
             has_backlog: true,
             ..Watcher::new(watcher.person.clone())
         };
@@ -148,7 +150,7 @@ impl Watchers {
     pub fn follow(&mut self, state: &DurableState, link: LinkId, task: TaskId) {
         if let Some(watcher) = self.0.get_mut(&link) {
             *watcher = Watcher {
-                open: state.open.contains_key(&task).into(),
+                unfinished_count: state.open.contains_key(&task).into(),
                 ranges: vec![(task, task)],
                 session: watcher.session,
                 has_backlog: true,
@@ -161,7 +163,7 @@ impl Watchers {
     /// same person.
     pub fn watch_new_tasks(&mut self, state: &DurableState, first: TaskId) {
         for watcher in self.0.values_mut() {
-            let Some(from) = watcher.future_from else {
+            let Some(from) = watcher.watches_all_from else {
                 continue;
             };
             let new = [(first.max(from), state.numbering.last_used)];
@@ -169,7 +171,7 @@ impl Watchers {
                 .submitters
                 .ranges_submitted_by(&new, watcher.person.name.as_deref())
             {
-                watcher.open += last.0 - first.0 + 1;
+                watcher.unfinished_count += last.0 - first.0 + 1;
                 match watcher.ranges.last_mut() {
                     Some((_, end)) if end.0 + 1 == first.0 => *end = last,
                     Some(_) | None => watcher.ranges.push((first, last)),
@@ -181,7 +183,7 @@ impl Watchers {
     /// Queues a finished task for the links that watch it.
     pub fn add_outcome(&mut self, task: TaskId) {
         for watcher in self.0.values_mut().filter(|watcher| watcher.watches(task)) {
-            watcher.open = watcher.open.saturating_sub(1);
+            watcher.unfinished_count = watcher.unfinished_count.saturating_sub(1);
             watcher.new.push(task);
         }
     }
@@ -229,25 +231,27 @@ impl Watchers {
             if !watcher.has_backlog && watcher.new.is_empty() && watcher.queue.is_empty() {
                 continue;
             }
-            let mut next = watcher.take_next(&state.undelivered);
-            next.iter().for_each(|outcome| streams.remove(outcome.task));
+            let mut to_send = watcher.take_next(&state.undelivered);
+            to_send
+                .iter()
+                .for_each(|outcome| streams.remove(outcome.task));
             if !state.packed_streams.is_empty() || !watcher.queue.is_empty() {
-                next = watcher.await_streams(next, state);
+                to_send = watcher.await_streams(to_send, state);
                 if let Some(&(_, Some(pack))) = watcher.queue.front() {
                     streams.load(pack, out);
                 }
             }
             let mut unsent = watcher.unsent_count(&state.undelivered)
-                + (next.len() + watcher.queue.len()) as u64;
-            let mut batches = cut_small(next, Outcome::weight);
-            if batches.is_empty() && watcher.open == 0 && watcher.in_flight.is_empty() {
+                + (to_send.len() + watcher.queue.len()) as u64;
+            let mut batches = cut_small(to_send, Outcome::weight);
+            if batches.is_empty() && watcher.unfinished_count == 0 && watcher.in_flight.is_empty() {
                 // An empty frame tells the user that there is nothing left to wait for.
                 batches.push(Vec::new());
             }
             for outcomes in batches {
                 unsent -= outcomes.len() as u64;
                 // Tell the user how many outcomes are still to come.
-                let open = watcher.open + unsent;
+                let open = watcher.unfinished_count + unsent;
                 // Wait until the outcomes are durable, so that a user never acts on one that a
                 // crash could undo.
                 out.push(send_after(
@@ -266,11 +270,11 @@ impl Watcher {
         Watcher {
             person,
             session: None,
-            future_from: None,
+            watches_all_from: None,
             ranges: Vec::new(),
             in_flight: BTreeSet::new(),
             queue: VecDeque::new(),
-            open: 0,
+            unfinished_count: 0,
             new: Vec::new(),
             has_backlog: false,
         }

@@ -20,7 +20,7 @@ pub(crate) struct FailureLimits(BTreeMap<FailureLimit, ExceededLimit>);
 struct ExceededLimit {
     /// The first task that has not been checked. New tasks are checked too, because the command may
     /// still be submitting.
-    unchecked: TaskId,
+    first_unchecked: TaskId,
     last_cancelled: Option<TaskId>,
 }
 
@@ -35,9 +35,10 @@ impl FailureLimits {
             .filter(|limit| counts.is_exceeded(limit))
         {
             let exceeded = self.0.entry(*limit).or_default();
-            let first = std::mem::replace(&mut exceeded.unchecked, state.numbering.next_task());
+            let first =
+                std::mem::replace(&mut exceeded.first_unchecked, state.numbering.next_task());
             // Nothing to do if no task was submitted since the last check.
-            if first == exceeded.unchecked {
+            if first == exceeded.first_unchecked {
                 continue;
             }
             // Find the command's tasks through their templates (shared settings), which contain the

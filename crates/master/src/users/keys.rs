@@ -21,7 +21,7 @@ use crate::{DurableState, Effect, MasterEvent};
 #[derive(Debug, Default)]
 pub(crate) struct LiveKeys {
     /// Delivered tasks, by the time at which their keys are released.
-    due: VecDeque<(Time, TaskId)>,
+    expiry_queue: VecDeque<(Time, TaskId)>,
     /// Replaced tasks that were told to exit. No user gets their outcomes.
     replaced: BTreeSet<TaskId>,
 }
@@ -32,14 +32,14 @@ impl LiveKeys {
         let tasks = state.keys.iter().map(|(task, _)| task);
         let delivered = tasks.filter(|task| state.is_delivered(*task));
         LiveKeys {
-            due: delivered.map(|task| (now + KEY_AGE_MAX, task)).collect(),
+            expiry_queue: delivered.map(|task| (now + KEY_AGE_MAX, task)).collect(),
             replaced: BTreeSet::new(),
         }
     }
 
     /// Starts the expiry timer of a delivered task's key.
     pub fn add(&mut self, now: Time, task: TaskId) {
-        self.due.push_back((now + KEY_AGE_MAX, task));
+        self.expiry_queue.push_back((now + KEY_AGE_MAX, task));
     }
 
     /// Makes the new task `body` wait until `earlier`, the task that it replaces, has exited. The
@@ -73,10 +73,10 @@ impl LiveKeys {
     ) {
         let is_disk_full = arrivals.fetches.out_of_space_count() > 0;
         let count = self
-            .due
+            .expiry_queue
             .partition_point(|(at, _)| is_disk_full || *at <= now);
         let (state, mut released) = (journal.state(), Vec::new());
-        for (_, task) in Vec::from_iter(self.due.drain(..count)) {
+        for (_, task) in Vec::from_iter(self.expiry_queue.drain(..count)) {
             let Some(entry) = state.keys.get(task) else {
                 continue;
             };
@@ -91,7 +91,7 @@ impl LiveKeys {
 
     /// Returns the time at which the next key is released.
     pub fn deadline(&self) -> Option<Deadline> {
-        self.due.front().map(|(at, _)| Deadline {
+        self.expiry_queue.front().map(|(at, _)| Deadline {
             at: *at,
             why: "the key of a program that has not returned is released",
         })

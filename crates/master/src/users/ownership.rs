@@ -183,7 +183,7 @@ pub(crate) fn limit_to_own(
     };
     let submitters = &state.submitters;
     let is_own = |task: TaskId| submitters.of(task) == Some(name);
-    let cancelled = if let Frame::CancelTasks(tasks) = &mut frame {
+    let ranges_to_cancel = if let Frame::CancelTasks(tasks) = &mut frame {
         Some(&mut tasks.ranges)
     } else if let Frame::StopTasks(tasks) = &mut frame {
         Some(&mut tasks.ranges)
@@ -192,7 +192,7 @@ pub(crate) fn limit_to_own(
     } else {
         None
     };
-    if let Some(ranges) = cancelled {
+    if let Some(ranges) = ranges_to_cancel {
         let requested = ranges
             .iter()
             .flat_map(|(first, last)| state.open.range(*first..=*last));

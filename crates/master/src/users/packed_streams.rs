@@ -49,8 +49,8 @@ impl UnsentStreams {
             loading: BTreeSet::new(),
         };
         let waiting = state.undelivered.by_task().iter();
-        let inline = waiting.filter(|(task, _)| !state.packed_streams.contains_key(task));
-        inline.for_each(|(_, waiting)| streams.add(&waiting.outcome()));
+        let in_memory = waiting.filter(|(task, _)| !state.packed_streams.contains_key(task));
+        in_memory.for_each(|(_, waiting)| streams.add(&waiting.outcome()));
         streams
     }
 
@@ -138,8 +138,10 @@ impl UnsentStreams {
         let pack: Pack = payload
             .and_then(|payload| read(payload).ok())
             .unwrap_or_default();
-        for (outcome, awaited) in watchers.queued_mut() {
-            if awaited.take_if(|awaited| *awaited == digest).is_some()
+        for (outcome, awaited_pack) in watchers.queued_mut() {
+            if awaited_pack
+                .take_if(|awaited_pack| *awaited_pack == digest)
+                .is_some()
                 && let OutcomeKind::Ran {
                     ran: run_result, ..
                 } = &mut outcome.kind

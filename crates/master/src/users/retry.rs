@@ -19,9 +19,9 @@ use crate::{DurableState, Effect, MasterEvent};
 #[derive(Debug, Default)]
 pub(crate) struct FailedTaskTimers {
     /// The failed tasks with their expiry times, earliest first.
-    due: VecDeque<(Time, TaskId)>,
+    expiry_queue: VecDeque<(Time, TaskId)>,
     /// Tasks that cannot run again, because the store lacks one of their files.
-    incomplete: Vec<TaskId>,
+    missing_inputs: Vec<TaskId>,
 }
 
 impl FailedTaskTimers {
@@ -38,9 +38,11 @@ impl FailedTaskTimers {
                 .flat_map(|shared| shared.template.files());
             let mut inputs = shared.chain(failed.body.files());
             if inputs.all(|input| is_kept(input.file.digest)) {
-                timers.due.push_back((now + FAILED_TASK_AGE_MAX, task))
+                timers
+                    .expiry_queue
+                    .push_back((now + FAILED_TASK_AGE_MAX, task))
             } else {
-                timers.incomplete.push(task)
+                timers.missing_inputs.push(task)
             }
         }
         timers
@@ -48,13 +50,14 @@ impl FailedTaskTimers {
 
     /// Starts the retention timer of a failed task.
     pub fn add(&mut self, now: Time, task: TaskId) {
-        self.due.push_back((now + FAILED_TASK_AGE_MAX, task));
+        self.expiry_queue
+            .push_back((now + FAILED_TASK_AGE_MAX, task));
     }
 
     /// Returns the time at which the next task is dropped.
     pub fn deadline(&self) -> Option<Deadline> {
-        let first = self.due.front().map(|(at, _)| *at);
-        let immediate = (!self.incomplete.is_empty()).then_some(Time(0));
+        let first = self.expiry_queue.front().map(|(at, _)| *at);
+        let immediate = (!self.missing_inputs.is_empty()).then_some(Time(0));
         immediate.or(first).map(|at| Deadline {
             at,
             why: "failed tasks are not kept any longer",
@@ -82,9 +85,9 @@ impl FailedTaskTimers {
     }
 
     fn take_due(&mut self, now: Time) -> Vec<TaskId> {
-        let mut tasks = std::mem::take(&mut self.incomplete);
-        let due = self.due.partition_point(|(at, _)| *at <= now);
-        tasks.extend(self.due.drain(..due).map(|(_, task)| task));
+        let mut tasks = std::mem::take(&mut self.missing_inputs);
+        let due = self.expiry_queue.partition_point(|(at, _)| *at <= now);
+        tasks.extend(self.expiry_queue.drain(..due).map(|(_, task)| task));
         tasks
     }
 }
@@ -110,12 +113,12 @@ pub(crate) fn number_retries(
     let mut last_number = state.numbering.last_used.0;
     let dependents = state.failed_dependents(tasks.iter().map(|(task, _)| *task));
     let dependents = dependents.into_iter().map(|task| (task, None));
-    for (task, submitted) in tasks.into_iter().chain(dependents) {
-        let new = match (submitted, state.failed.retried_as(task)) {
+    for (task, replacement) in tasks.into_iter().chain(dependents) {
+        let new = match (replacement, state.failed.retried_as(task)) {
             (Some(new), _) if state.numbering.is_issued(new) => new,
             // An earlier request has retried the task.
-            (None, Some(known)) => {
-                retries.already_retried.push((task, known));
+            (None, Some(earlier_retry)) => {
+                retries.already_retried.push((task, earlier_retry));
                 continue;
             }
             (None, None) if state.failed.contains(task) && last_number < TASK_NUMBER_MAX => {

@@ -170,10 +170,10 @@ impl Update {
             };
             journal.record_before_assignments(event(hold_changed.ranges().collect()), out);
         }
-        for (old, tasks) in by_template {
+        for (old_id, tasks) in by_template {
             self.reply.selected += tasks.len() as u64;
-            let old_template = Arc::clone(&journal.state().templates[&old].template);
-            let has_moved = self.move_tasks(journal, attempts, old, &tasks, out);
+            let old_template = Arc::clone(&journal.state().templates[&old_id].template);
+            let has_moved = self.move_tasks(journal, attempts, old_id, &tasks, out);
             for task in tasks
                 .into_iter()
                 .filter(|task| has_moved || hold_changed.contains(*task))
@@ -184,7 +184,7 @@ impl Update {
                 }
                 // If the task is at a site that the update cannot reach, name that site in the
                 // reply.
-                if let Some(site) = attempts.follow_update(journal.state(), task)
+                if let Some(site) = attempts.apply_task_update(journal.state(), task)
                     && !self.reply.unreached.contains(&site)
                     && self.reply.unreached.len() < SITES_LISTED_MAX
                 {
@@ -199,12 +199,12 @@ impl Update {
         &mut self,
         journal: &mut MasterJournal,
         attempts: &mut Attempts,
-        old: TemplateId,
+        old_id: TemplateId,
         tasks: &[TaskId],
         out: &mut Vec<Effect>,
     ) -> bool {
         let (state, changes) = (journal.state(), &self.request.changes);
-        let old_template = &*state.templates[&old].template;
+        let old_template = &*state.templates[&old_id].template;
         let mut changed = if self.request.is_resubmit {
             changes.resubmit(old_template)
         } else {
@@ -215,25 +215,25 @@ impl Update {
         }
         changed.submit = self.submit.or(changed.submit);
         if changed.submit.is_none() {
-            changed.first_template.get_or_insert(old);
+            changed.first_template.get_or_insert(old_id);
         }
         // Reuse the copy that an earlier batch made, if that template still exists.
         let existing = self
             .replacements
-            .get(&old)
+            .get(&old_id)
             .copied()
             .filter(|existing| state.templates.contains_key(existing));
         let template = existing.unwrap_or_else(|| attempts.queues.variants.number_template(state));
-        self.replacements.insert(old, template);
-        attempts.queues.classes.place_like(template, old);
+        self.replacements.insert(old_id, template);
+        attempts.queues.classes.place_like(template, old_id);
         let ranges = TaskSet::from_iter(tasks.iter().map(|task| (*task, *task)))
             .ranges()
             .collect();
-        let contents = existing.is_none().then(|| Arc::new(changed));
+        let new_template = existing.is_none().then(|| Arc::new(changed));
         journal.record_before_assignments(
             MasterEvent::Updated(MovedTasks {
                 template,
-                contents,
+                contents: new_template,
                 ranges,
             }),
             out,

@@ -66,11 +66,12 @@ pub(crate) fn pool_notes(pools: &PoolTracker, sched: &Scheduler) -> Vec<Sentence
     if pools.notes().is_empty() {
         return Vec::from_iter(oversized_request_note);
     }
-    let unserved = sched.unserved_tasks();
-    let notes = pools
-        .notes()
-        .iter()
-        .filter(|note| unserved.iter().any(|tasks| note.concerns(tasks)));
+    let tasks_without_worker = sched.unserved_tasks();
+    let notes = pools.notes().iter().filter(|note| {
+        tasks_without_worker
+            .iter()
+            .any(|tasks| note.concerns(tasks))
+    });
     notes
         .map(|note| note.note.clone())
         .chain(oversized_request_note)
@@ -79,11 +80,11 @@ pub(crate) fn pool_notes(pools: &PoolTracker, sched: &Scheduler) -> Vec<Sentence
 
 /// Returns the reasons why pools start no worker for the waiting task `key`.
 pub(crate) fn pool_notes_of(pools: &PoolTracker, sched: &Scheduler, key: TaskKey) -> Vec<String> {
-    let kind = sched.kind_of_waiting(key);
+    let task_kind = sched.kind_of_waiting(key);
     let notes = pools
         .notes()
         .iter()
-        .filter(|note| kind.iter().any(|tasks| note.concerns(tasks)));
+        .filter(|note| task_kind.iter().any(|tasks| note.concerns(tasks)));
     notes.map(|note| note.note.to_sent_text()).collect()
 }
 

@@ -65,11 +65,11 @@ impl Explainer<'_> {
 
     /// Describes an unfinished task's checkpoint, if it has one.
     fn explain_checkpoint(&self, task: TaskId) -> Option<Explanation> {
-        let saved = self.state.open.get(&task)?.body.checkpoint()?;
+        let checkpoint = self.state.open.get(&task)?.body.checkpoint()?;
         Some(Explanation::Checkpoint {
-            run_time: saved.run_time,
-            files: saved.files.len() as u64,
-            empty_stops: saved.empty_stops,
+            run_time: checkpoint.run_time,
+            files: checkpoint.files.len() as u64,
+            empty_stops: checkpoint.empty_stops,
         })
     }
 
@@ -81,7 +81,8 @@ impl Explainer<'_> {
         // request, the master makes a copy of the template, called a variant. A task has its own
         // variant if its request was raised. Otherwise it uses the one for first attempts.
         let task_variant = self.leases.tasks().variant_of(task);
-        let variant = task_variant.unwrap_or_else(|| self.queues.variants.first(submitted));
+        let variant =
+            task_variant.unwrap_or_else(|| self.queues.variants.for_first_attempt(submitted));
         let variant = self.queues.variants.get(variant)?;
         let (submitted, _) = self.state.task_with_template(task)?;
         // This variant only adjusts the required time, so the allocation is as submitted.
@@ -180,7 +181,8 @@ impl Explainer<'_> {
         if self.state.held.contains(task) {
             return Some(WaitCause::Held);
         }
-        if let Some(InputFile { name, file, .. }) = self.awaited_outputs.input_of(self.state, task)
+        if let Some(InputFile { name, file, .. }) =
+            self.awaited_outputs.awaited_input_of(self.state, task)
         {
             let input = name.clone();
             return Some(if self.state.lineage.is_being_recomputed(file.digest) {

@@ -64,7 +64,7 @@ fn waiting_queues(now: Time, explainer: &Explainer<'_>) -> Vec<WaitingQueue> {
 
 /// Presents the tasks that are on hold as one queue.
 fn held_queue(now: Time, explainer: &Explainer<'_>) -> Option<WaitingQueue> {
-    let held = &explainer.queues.held;
+    let held = &explainer.queues.held_by_user;
     Some(WaitingQueue {
         tasks: held
             .ranges()

@@ -24,9 +24,9 @@ pub(crate) struct ProjectActivity {
     /// Combines a burst of changes into one measurement of the load.
     debounce: Debounce,
     /// The numbers of submitted, finished and leased tasks at the last tick.
-    counts: (u64, u64, u64),
+    last_task_counts: (u64, u64, u64),
     /// The number of tasks running at each site since `measured_at`.
-    running: BTreeMap<String, u64>,
+    running_by_site: BTreeMap<String, u64>,
     measured_at: Time,
     /// The current sample, with its start and end times.
     sample: Option<(LoadSample, Time, Time)>,
@@ -65,7 +65,7 @@ impl ProjectActivity {
     ) -> Option<LoadSample> {
         let counts = count_tasks(state, leases);
         let counts = (counts.submitted, counts.accounted, counts.leased);
-        if std::mem::replace(&mut self.counts, counts) != counts {
+        if std::mem::replace(&mut self.last_task_counts, counts) != counts {
             self.debounce.note_change(now);
         }
         // A sample is complete once its end time (the third field) has passed.
@@ -92,11 +92,11 @@ impl ProjectActivity {
         let running = sites
             .iter()
             .map(|site| (site.site.clone(), site.load().running));
-        self.running = running
+        self.running_by_site = running
             .filter(|(_, count)| has_open_tasks && *count > 0)
             .collect();
         // While tasks run, start the next sample at once so that there is no gap.
-        if !self.running.is_empty() {
+        if !self.running_by_site.is_empty() {
             self.accumulate_run_time(now, has_open_tasks);
         }
         // Drop a sample in which nothing ran and no count changed.
@@ -118,7 +118,7 @@ impl ProjectActivity {
         *end = (*end).min(*begin + interval);
         // A `Span` counts microseconds.
         let elapsed_ms = now.since(self.measured_at).0 / 1_000;
-        for (site, running) in &self.running {
+        for (site, running) in &self.running_by_site {
             sample.add_run_time(site, running.saturating_mul(elapsed_ms));
         }
         self.measured_at = now;

@@ -31,7 +31,7 @@ pub(crate) struct StatusView<'a> {
     /// Set while the restarted master waits for its children to reconnect.
     pub recovery: Option<&'a RecoveryWait>,
     /// The tasks that were interrupted by the end of a worker's batch job.
-    pub cut_tasks: &'a JobEndTracker,
+    pub job_ends: &'a JobEndTracker,
     pub pools: &'a PoolTracker,
     pub owner: Option<&'a str>,
     pub wall: WallStart,
@@ -63,24 +63,24 @@ impl StatusView<'_> {
         // Clients recognise a pool problem by the type of its note, but a pool of another release
         // may send only text. Repeat these notes in the reply's `pool_notes` field, so that clients
         // still know that they are about pools.
-        let untyped = pool_notes.iter().filter(|note| note.typed().is_none());
-        let untyped = untyped.map(Sentence::to_sent_text).collect();
+        let text_only_notes = pool_notes.iter().filter(|note| note.typed().is_none());
+        let text_only_notes = text_only_notes.map(Sentence::to_sent_text).collect();
         let activity = self.phases.activity_summary();
         let sites = activity.iter().flat_map(|summary| &summary.sites);
         // No site is reported as lost during recovery, because the sites have yet to reconnect.
-        let lost = sites.filter(|site| site.is_lost() && self.recovery.is_none());
+        let lost_sites = sites.filter(|site| site.is_lost() && self.recovery.is_none());
         let notes = self
             .recovery
             .iter()
             .map(|recovery| NoteKind::Restarted(recovery.restart_status(now)))
             .chain(self.task_notes(now))
             .chain(leases.children.notes(now, &leases.sched))
-            .chain(lost.map(|site| NoteKind::SiteLost {
+            .chain(lost_sites.map(|site| NoteKind::SiteLost {
                 site: site.site.clone(),
             }))
             .chain(host_notes(now, &leases.sched, |_| true))
             .chain(self.phases.activity.and_then(|table| table.copies_note()))
-            .chain(self.cut_tasks.notes(state))
+            .chain(self.job_ends.notes(state))
             .chain(recompute_note(state))
             .chain(mixed_input_notes(state))
             .chain(drain_notes(now, state, self.wall))
@@ -104,7 +104,7 @@ impl StatusView<'_> {
                 .link_statuses(&leases.sched, is_listed)
                 .collect(),
             notes,
-            pool_notes: untyped,
+            pool_notes: text_only_notes,
             idle_pools: idle_pools(self.pools).collect(),
             cache: Box::default(),
             sites: site_replies.sites,

@@ -75,11 +75,14 @@ impl DurableState {
                 // The task's outcome has been delivered, so group it with the following tasks in
                 // the same state. The group stops before the next open or undelivered task, and
                 // where the submitter changes.
-                let live = [
+                let next_ungrouped = [
                     open.peek().map(|entry| entry.0),
                     undelivered.peek().map(|entry| entry.0),
                 ];
-                let ends = live.into_iter().flatten().map(|live| TaskId(live.0 - 1));
+                let ends = next_ungrouped
+                    .into_iter()
+                    .flatten()
+                    .map(|next_ungrouped| TaskId(next_ungrouped.0 - 1));
                 self.unsuccessful
                     .state_of_range(task, ends.fold(submitter_range_end, TaskId::min))
             };

@@ -19,7 +19,7 @@ use muster_testkit::samples::{first, input};
 use crate::harness::{Harness, TaskAttempt, peer, ran, template};
 
 #[test]
-fn m13_latest_snapshot_survives_a_restart() {
+fn m13_latest_checkpoint_survives_a_restart() {
     let (mut harness, worker) = master_with_running_task(checkpointing_template(0));
     harness.save(worker, first(1), 10);
     let second = harness.take_assigned(worker)[0];
@@ -36,7 +36,7 @@ fn m13_latest_snapshot_survives_a_restart() {
 }
 
 #[test]
-fn stale_snapshot_does_not_replace_a_newer_one() {
+fn stale_checkpoint_does_not_replace_a_newer_one() {
     let (mut harness, worker) = master_with_running_task(checkpointing_template(0));
     harness.save(worker, first(1), 20);
     let second = harness.take_assigned(worker)[0];
@@ -51,14 +51,14 @@ fn stale_snapshot_does_not_replace_a_newer_one() {
 }
 
 #[test]
-fn newer_snapshot_replaces_one_that_is_still_downloading() {
+fn newer_checkpoint_replaces_one_that_is_still_downloading() {
     let (mut harness, worker) = master_with_running_task(checkpointing_template(0));
     harness.lose(worker, first(1), muster_proto::outcome::Loss::Evicted);
     let second = harness.take_assigned(worker)[0];
     let mut harness = harness.restart();
     let worker = harness.connect(&peer(Role::Worker, "w1"));
 
-    harness.end(worker, first(1), interrupted(Some(snapshot(10))));
+    harness.end(worker, first(1), interrupted(Some(checkpoint_at(10))));
     harness.save(worker, second, 20);
 
     harness.offer(worker, 1);
@@ -129,11 +129,11 @@ fn cancelled_task_is_not_restarted_by_exit_code_85() {
 }
 
 #[test]
-fn a_time_limit_with_retries_left_keeps_the_snapshot() {
+fn a_time_limit_with_retries_left_keeps_the_checkpoint() {
     let (mut harness, worker) = master_with_running_task(checkpointing_template(1));
     let mut ran = ran(Err(Failure::TimeLimit), &[]);
     Arc::make_mut(&mut ran).interruption = Some(Box::new(Interruption {
-        checkpoint: Some(snapshot(10)),
+        checkpoint: Some(checkpoint_at(10)),
     }));
 
     harness.end(worker, first(1), AttemptEnd::Ran(ran));
@@ -171,7 +171,7 @@ impl Harness {
     /// Ends an attempt with exit code 85 and a checkpoint. `seconds` is both the checkpoint's run
     /// time and the number of its sample file.
     pub fn save(&mut self, link: LinkId, attempt: TaskAttempt, seconds: u8) {
-        self.end(link, attempt, interrupted(Some(snapshot(seconds))));
+        self.end(link, attempt, interrupted(Some(checkpoint_at(seconds))));
         self.finish_fetch(link, seconds, FetchResult::Stored);
     }
 }
@@ -203,7 +203,7 @@ fn checkpoint_pattern() -> RelPath {
     RelPath::new("state*").expect("the path is valid")
 }
 
-fn snapshot(seconds: u8) -> Checkpoint {
+fn checkpoint_at(seconds: u8) -> Checkpoint {
     Checkpoint {
         files: vec![input(seconds)],
         run_time: Span::secs(seconds.into()),

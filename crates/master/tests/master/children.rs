@@ -164,12 +164,12 @@ fn template_is_sent_once_per_link() {
     let mut harness = Harness::new();
     harness.submit_tasks(template(0), 4);
     let worker = harness.add_worker("w1", 1);
-    let mut templates = 0;
+    let mut templates_sent = 0;
     for _ in 0..4 {
         harness.tick();
         for frame in harness.take_frames(worker) {
             if let Frame::Assign(assign) = frame {
-                templates += assign.templates.len();
+                templates_sent += assign.templates.len();
                 for task in assign.tasks {
                     let end = AttemptEnd::Ran(ran(Ok(()), &[]));
                     harness.receive(worker, reports((task.task, task.attempt_no), end));
@@ -178,7 +178,7 @@ fn template_is_sent_once_per_link() {
         }
     }
     harness.tick();
-    assert_eq!((templates, harness.outcomes().len()), (1, 4));
+    assert_eq!((templates_sent, harness.outcomes().len()), (1, 4));
 }
 
 #[test]

@@ -68,10 +68,10 @@ fn copy_accepts_only_results_of_its_own_tasks() {
 #[test]
 fn attempts_from_another_copys_take_over_are_rejected() {
     let copy = copy_with_tasks(2);
-    let other = take_over(&copy, 1).master.epoch();
+    let other_copy_epoch = take_over(&copy, 1).master.epoch();
     let mut harness = take_over(&copy, 2).restart();
     let foreman = harness.connect(&peer(Role::Foreman, "f1"));
-    harness.succeed(foreman, (TaskId(1), attempt_no(other.0, 1)));
+    harness.succeed(foreman, (TaskId(1), attempt_no(other_copy_epoch.0, 1)));
     // Epoch 3 can be a restart of the original master, so this result is accepted.
     harness.succeed(foreman, (TaskId(2), attempt_no(3, 1)));
     assert_eq!(finished_tasks(&harness), [TaskId(2)]);

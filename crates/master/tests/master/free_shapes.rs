@@ -79,10 +79,10 @@ fn count_moves(startable: Option<Startable>) -> usize {
         harness.offer(link, 8);
         link
     });
-    let mut wide = template(0);
-    wide.resources = Resources::cores(2);
-    harness.submit_tasks(wide, 1);
-    let free = Backlog {
+    let mut two_core_template = template(0);
+    two_core_template.resources = Resources::cores(2);
+    harness.submit_tasks(two_core_template, 1);
+    let empty_backlog = Backlog {
         master: MASTER,
         free_cores: 4,
         tasks: Vec::new(),
@@ -95,10 +95,10 @@ fn count_moves(startable: Option<Startable>) -> usize {
             holder,
             Backlog {
                 tasks,
-                ..free.clone()
+                ..empty_backlog.clone()
             },
         );
-        harness.receive(other, free.clone());
+        harness.receive(other, empty_backlog.clone());
         (0..60).for_each(|_| harness.advance(Span::secs(1)));
         let frames = harness.take_frames(holder);
         if !frames.iter().any(|frame| matches!(frame, Frame::Recall(_))) {

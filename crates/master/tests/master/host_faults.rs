@@ -15,10 +15,10 @@ fn a_host_without_the_program_fails_no_task_and_is_named() {
     let mut harness = Harness::new();
     let hosts = [("bad", Err(Failure::NotFound)), ("good", Ok(()))];
 
-    let runs = run_all(&mut harness, 200, &hosts);
+    let runs_per_worker = run_all(&mut harness, 200, &hosts);
 
     assert_eq!(count_done(&harness), 200);
-    assert!(runs[0] < 10, "{runs:?}");
+    assert!(runs_per_worker[0] < 10, "{runs_per_worker:?}");
     let notes = notes_of(&mut harness);
     assert!(notes.contains("fails on bad"), "{notes}");
 }
@@ -28,10 +28,10 @@ fn tasks_move_away_from_a_host_where_they_fail_immediately() {
     let mut harness = Harness::new();
     let hosts = [("bad", Err(Failure::Exit(1))), ("good", Ok(()))];
 
-    let runs = run_all(&mut harness, 200, &hosts);
+    let runs_per_worker = run_all(&mut harness, 200, &hosts);
 
     assert_eq!(count_done(&harness), 200);
-    assert!(runs[0] < 15, "{runs:?}");
+    assert!(runs_per_worker[0] < 15, "{runs_per_worker:?}");
 }
 
 #[test]
@@ -47,11 +47,14 @@ fn tasks_that_cannot_start_wait_for_the_workers_of_another_sites_pool() {
             },
         );
 
-        let runs = run_all(&mut harness, tasks, &[("bad", Err(Failure::NotFound))]);
+        let runs_per_worker = run_all(&mut harness, tasks, &[("bad", Err(Failure::NotFound))]);
 
         // If the other site's pool cannot start workers, each task runs once and fails for good.
         if pool_capacity == 0 {
-            assert_eq!((harness.outcomes().len(), runs[0]), (tasks, tasks));
+            assert_eq!(
+                (harness.outcomes().len(), runs_per_worker[0]),
+                (tasks, tasks)
+            );
             continue;
         }
         assert_eq!(harness.outcomes().len(), 0);
@@ -106,10 +109,10 @@ fn on_a_single_host_nothing_runs_twice() {
     // Two workers on the same host.
     let hosts = [0, 1].map(|_| ("only", Err(Failure::Exit(127))));
 
-    let runs = run_all(&mut harness, 50, &hosts);
+    let runs_per_worker = run_all(&mut harness, 50, &hosts);
 
     assert_eq!(harness.outcomes().len(), 50);
-    assert_eq!(runs.iter().sum::<usize>(), 50);
+    assert_eq!(runs_per_worker.iter().sum::<usize>(), 50);
 }
 
 #[test]
@@ -118,12 +121,15 @@ fn a_submit_that_fails_everywhere_ends_with_few_extra_runs_and_blames_no_host() 
         let mut harness = Harness::new();
         let hosts = ["a", "b", "c"].map(|host| (host, Err(failure.clone())));
 
-        let runs = run_all(&mut harness, 200, &hosts);
+        let runs_per_worker = run_all(&mut harness, 200, &hosts);
 
         assert_eq!(harness.outcomes().len(), 200);
         // Allow some extra runs, because a failed task is tried on other hosts until tasks have
         // failed there too.
-        assert!(runs.iter().sum::<usize>() < 280, "{failure:?}: {runs:?}");
+        assert!(
+            runs_per_worker.iter().sum::<usize>() < 280,
+            "{failure:?}: {runs_per_worker:?}"
+        );
         assert_eq!(notes_of(&mut harness), "");
     }
 }
@@ -149,7 +155,7 @@ fn run_for(
     let links =
         Vec::from_iter((hosts.iter().enumerate()).map(|(n, host)| add_host(harness, n, host.0)));
     harness.submit_tasks(template(0), tasks);
-    let mut runs = vec![0; hosts.len()];
+    let mut runs_per_worker = vec![0; hosts.len()];
     for round in 0..rounds {
         for (n, (_, result)) in hosts.iter().enumerate() {
             // A good host reports only in every fifth round, because its tasks take time.
@@ -160,7 +166,7 @@ fn run_for(
                 let mut run = ran(result.clone(), &[]);
                 Arc::make_mut(&mut run).measured.wall = ROUND;
                 harness.end(links[n], attempt, AttemptEnd::Ran(run));
-                runs[n] += 1;
+                runs_per_worker[n] += 1;
             }
         }
         if harness.outcomes().len() == tasks {
@@ -168,7 +174,7 @@ fn run_for(
         }
         harness.advance(ROUND);
     }
-    runs
+    runs_per_worker
 }
 
 fn add_host(harness: &mut Harness, number: usize, host: &str) -> LinkId {

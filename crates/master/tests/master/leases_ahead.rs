@@ -167,20 +167,24 @@ fn result_is_accepted_only_after_its_predecessors_result() {
 
 #[test]
 fn late_sites_results_are_not_mixed_with_another_sites_chain() {
-    let (mut harness, lost) = chain(2);
-    harness.take_assigned(lost);
-    harness.disconnect(lost);
+    let (mut harness, lost_site) = chain(2);
+    harness.take_assigned(lost_site);
+    harness.disconnect(lost_site);
     harness.advance(FOREMAN_GRACE);
     let other = harness.add_foreman("f2");
     let retries = harness.take_assigned(other);
     let accepted = ran(Ok(()), &[101]);
     harness.end(other, retries[0], AttemptEnd::Ran(accepted.clone()));
 
-    let returned = harness.add_foreman("f1");
+    let reconnected_site = harness.add_foreman("f1");
     let late = ran(Ok(()), &[102]);
-    harness.end(returned, first(1), AttemptEnd::Ran(late.clone()));
+    harness.end(reconnected_site, first(1), AttemptEnd::Ran(late.clone()));
     let successor_result = success_after(first(1), &late);
-    harness.end(returned, first(2), AttemptEnd::Ran(successor_result));
+    harness.end(
+        reconnected_site,
+        first(2),
+        AttemptEnd::Ran(successor_result),
+    );
 
     assert_eq!(succeeded_tasks(&harness), [1]);
     let successor_result = success_after(retries[0], &accepted);

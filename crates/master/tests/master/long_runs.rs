@@ -12,10 +12,10 @@ use crate::harness::{Harness, cancelled, peer, template};
 
 #[test]
 fn f5_the_grace_time_of_a_site_grows_with_the_run_time_at_stake() {
-    let (minutes, day) = (Span::secs(600), Span::secs(86_400));
+    let (ten_minutes, day) = (Span::secs(600), Span::secs(86_400));
     for (run_time, grace) in [
         (Span::secs(1), FOREMAN_GRACE),
-        (minutes, minutes),
+        (ten_minutes, ten_minutes),
         (day, FOREMAN_GRACE_MAX),
     ] {
         let (mut harness, worker) = disconnect_site_after(Harness::new(), run_time);
@@ -59,7 +59,7 @@ fn a_short_task_moves_before_a_long_one_of_the_same_site() {
 fn run_with_more_progress_continues() {
     // When the site returns, the replacement has run for 20 s. The original attempt is kept if it
     // has run for 80 s, but not if it has run for 10 s.
-    for (original_run_secs, is_kept) in [(80, true), (10, false)] {
+    for (original_run_secs, keeps_original) in [(80, true), (10, false)] {
         let (mut harness, worker) = disconnect_site_after(Harness::new(), Span::secs(1));
         harness.advance(FOREMAN_GRACE);
         let replacement = harness.take_assigned(worker)[0];
@@ -74,7 +74,7 @@ fn run_with_more_progress_continues() {
         let cancels = [site, worker].map(|link| cancelled(&harness.take_frames(link)));
         assert_eq!(
             cancels,
-            if is_kept {
+            if keeps_original {
                 [vec![], vec![replacement]]
             } else {
                 [vec![first(1)], vec![]]

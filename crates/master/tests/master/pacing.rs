@@ -24,11 +24,11 @@ fn tasks_of_a_submit_start_at_intervals() {
     let mut harness = Harness::new();
     let worker = harness.add_worker("w1", 8);
     let interval = Span::secs(2);
-    let spaced = Template {
+    let paced = Template {
         start_interval: Some(interval),
         ..template(0)
     };
-    harness.submit_tasks(spaced, 3);
+    harness.submit_tasks(paced, 3);
     harness.submit_tasks(template(0), 1);
     // Tasks 2 and 3 wait for the interval. Task 4 belongs to the submit without one.
     assert_eq!(take_assigned_ids(&mut harness, worker), [1, 4]);

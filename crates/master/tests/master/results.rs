@@ -56,7 +56,7 @@ fn duplicate_report_in_a_frame_is_accepted_once() {
     let report = report(attempt, AttemptEnd::Ran(ran(Ok(()), &[])));
     harness.report(worker, vec![report.clone(), report]);
     assert_eq!(harness.outcomes().len(), 1);
-    let open = harness
+    let unfinished_counts = harness
         .take_frames(user)
         .into_iter()
         .map(|frame| match frame {
@@ -64,7 +64,7 @@ fn duplicate_report_in_a_frame_is_accepted_once() {
             other => panic!("{other:?}"),
         });
     assert_eq!(
-        open.collect::<Vec<_>>(),
+        unfinished_counts.collect::<Vec<_>>(),
         [1],
         "the user is told that one task is still unfinished"
     );

@@ -26,11 +26,11 @@ fn retry(harness: &mut Harness, user: LinkId, tasks: &[(u64, Option<u64>)]) -> V
     tasks.iter().map(|(task, new)| (task.0, new.0)).collect()
 }
 
-fn template_with_input(n: u8) -> Template {
+fn template_with_input(file_number: u8) -> Template {
     let mut template = template(0);
     template.inputs.push(InputFile {
         name: RelPath::new("data").expect("the path is valid"),
-        file: file(n),
+        file: file(file_number),
         kind: InputKind::Data,
     });
     template

@@ -58,9 +58,12 @@ fn a_submit_has_its_tasks_and_rows_after_a_restart_and_a_retry() {
     assert_eq!(found.note, b"note");
     // Tasks 1 to 3 have rows 0 to 2, and tasks 5 and 6 asked for rows 9 and 7. Task 7 is the retry
     // of task 2, so it inherits row 1.
-    assert_eq!(runs(&found), [(1, 0, 3), (5, 9, 1), (6, 7, 1), (7, 1, 1)]);
+    assert_eq!(
+        row_ranges(&found),
+        [(1, 0, 3), (5, 9, 1), (6, 7, 1), (7, 1, 1)]
+    );
     let found = query(&mut harness, user, None, 4).expect("the master has the submit");
-    assert_eq!((found.key, runs(&found)), (key(2), vec![(4, 0, 1)]));
+    assert_eq!((found.key, row_ranges(&found)), (key(2), vec![(4, 0, 1)]));
     assert!(
         harness
             .explain(5)
@@ -89,7 +92,9 @@ fn submit_keys_are_per_user_and_can_be_restarted() {
         },
     );
     assert_eq!(
-        query(&mut harness, owner, Some(1), 1).as_ref().map(runs),
+        query(&mut harness, owner, Some(1), 1)
+            .as_ref()
+            .map(row_ranges),
         Some(vec![(1, 0, 2)])
     );
     send(
@@ -101,7 +106,9 @@ fn submit_keys_are_per_user_and_can_be_restarted() {
         },
     );
     assert_eq!(
-        query(&mut harness, owner, Some(1), 1).as_ref().map(runs),
+        query(&mut harness, owner, Some(1), 1)
+            .as_ref()
+            .map(row_ranges),
         Some(vec![])
     );
 }
@@ -110,8 +117,8 @@ fn submit_keys_are_per_user_and_can_be_restarted() {
 fn the_tasks_of_a_submit_share_its_limit_across_sessions() {
     let mut harness = Harness::new();
     let user = harness.add_user();
-    for number in [1, 1, 2] {
-        let mut submit = submit_frame(number, 2);
+    for key_number in [1, 1, 2] {
+        let mut submit = submit_frame(key_number, 2);
         Arc::make_mut(&mut submit.template).running_max = Some(1);
         send(&mut harness, user, submit);
     }
@@ -130,20 +137,21 @@ fn old_submits_are_forgotten_unless_the_master_has_their_tasks() {
     let user = harness.add_user();
     send(&mut harness, user, submit_frame(0, 1));
     let count = (SUBMITS_BYTES_MAX / SUBMIT_NOTE_BYTES_MAX) as u64 + 1;
-    for number in 1..=count {
+    for key_number in 1..=count {
         let begins = Some(vec![0; SUBMIT_NOTE_BYTES_MAX]);
         send(
             &mut harness,
             user,
             Submit {
                 begins,
-                ..submit_frame(number, 1)
+                ..submit_frame(key_number, 1)
             },
         );
-        harness.cancel(user, &[(number + 1, number + 1)]);
-        harness.deliver(user, &[number + 1]);
+        harness.cancel(user, &[(key_number + 1, key_number + 1)]);
+        harness.deliver(user, &[key_number + 1]);
     }
-    let known = [0, 1, count].map(|number| query(&mut harness, user, Some(number), 1).is_some());
+    let known =
+        [0, 1, count].map(|key_number| query(&mut harness, user, Some(key_number), 1).is_some());
     // Submit 0 is kept because its task is unfinished. Submit 1 is the oldest finished submit.
     assert_eq!(known, [true, false, true]);
 }
@@ -173,14 +181,14 @@ fn an_outcome_has_the_output_directory_of_its_task() {
     );
 }
 
-fn key(number: u64) -> SubmitKey {
-    SubmitKey(u128::from(number).to_le_bytes())
+fn key(key_number: u64) -> SubmitKey {
+    SubmitKey(u128::from(key_number).to_le_bytes())
 }
 
-/// Returns a frame that adds `tasks` tasks to the submit with the key `number`.
-fn submit_frame(number: u64, tasks: usize) -> Submit {
+/// Returns a frame that adds `tasks` tasks to the submit with the key `key_number`.
+fn submit_frame(key_number: u64, tasks: usize) -> Submit {
     let template = Arc::new(Template {
-        submit: Some(key(number)),
+        submit: Some(key(key_number)),
         ..template(0)
     });
     Submit {
@@ -204,19 +212,19 @@ fn send(harness: &mut Harness, user: LinkId, submit: Submit) {
     harness.tick();
 }
 
-/// Looks up the submit with the key `number`. If there is no key, searches by task number instead,
-/// starting at `first`.
+/// Looks up the submit with the key `key_number`. If there is no key, searches by task number instead,
+/// starting at `first_task`.
 fn query(
     harness: &mut Harness,
     user: LinkId,
-    number: Option<u64>,
-    first: u64,
+    key_number: Option<u64>,
+    first_task: u64,
 ) -> Option<SubmitRecord> {
-    let range = (TaskId(first), TaskId(u64::MAX));
+    let range = (TaskId(first_task), TaskId(u64::MAX));
     harness.receive(
         user,
         QuerySubmit {
-            key: number.map(key),
+            key: key_number.map(key),
             range,
         },
     );
@@ -228,7 +236,7 @@ fn query(
 
 /// Returns the submit's tasks as ranges of `(first task, first row, count)`. For example, `(1, 0,
 /// 3)` means that tasks 1 to 3 have rows 0 to 2.
-fn runs(record: &SubmitRecord) -> Vec<(u64, u64, u64)> {
+fn row_ranges(record: &SubmitRecord) -> Vec<(u64, u64, u64)> {
     record
         .runs
         .iter()

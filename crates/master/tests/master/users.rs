@@ -20,14 +20,14 @@ use crate::harness::{Harness, cancelled, failure, peer, template};
 /// Takes the outcomes sent to a user, and the count of unfinished tasks in the last frame.
 fn take_outcomes(harness: &mut Harness, user: LinkId) -> (Vec<Outcome>, Option<u64>) {
     let mut sent = Vec::new();
-    let mut open = None;
+    let mut unfinished = None;
     for frame in harness.take_frames(user) {
         if let Frame::Outcomes(outcomes) = frame {
             sent.extend(outcomes.outcomes);
-            open = Some(outcomes.open);
+            unfinished = Some(outcomes.open);
         }
     }
-    (sent, open)
+    (sent, unfinished)
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn a_draining_master_accepts_and_assigns_nothing() {
 }
 
 #[test]
-fn a_watcher_gets_each_outcome_once_and_learns_how_many_are_open() {
+fn watcher_gets_each_outcome_once_with_the_unfinished_count() {
     let mut harness = Harness::new();
     harness.submit_tasks(template(0), 3);
     let user = harness.add_user();
@@ -116,9 +116,9 @@ fn a_watcher_gets_each_outcome_once_and_learns_how_many_are_open() {
     let attempts = harness.take_assigned(worker);
     for (attempt, remaining) in attempts.into_iter().zip([2, 1, 0]) {
         harness.succeed(worker, attempt);
-        let (outcomes, open) = take_outcomes(&mut harness, user);
+        let (outcomes, unfinished) = take_outcomes(&mut harness, user);
         assert_eq!(
-            (outcomes[0].task, outcomes.len(), open),
+            (outcomes[0].task, outcomes.len(), unfinished),
             (attempt.0, 1, Some(remaining))
         );
         harness.deliver(user, &[attempt.0.0]);
@@ -164,9 +164,9 @@ fn undelivered_outcomes_are_sent_again_after_a_restart() {
         harness = harness.restart();
         let user = harness.add_user();
         harness.watch(user, &[(1, 2)]);
-        let (outcomes, open) = take_outcomes(&mut harness, user);
+        let (outcomes, unfinished) = take_outcomes(&mut harness, user);
         assert_eq!(
-            (outcomes.len(), outcomes[0].task, open),
+            (outcomes.len(), outcomes[0].task, unfinished),
             (1, TaskId(2), Some(0))
         );
     }
@@ -186,9 +186,9 @@ fn a_watcher_that_acknowledges_nothing_gets_one_window_and_then_the_rest() {
     harness.cancel(user, &[(1, tasks as u64)]);
     harness.take_frames(user);
     harness.watch(user, &[(1, tasks as u64)]);
-    let (outcomes, open) = take_outcomes(&mut harness, user);
+    let (outcomes, unfinished) = take_outcomes(&mut harness, user);
     assert_eq!(
-        (outcomes.len(), open),
+        (outcomes.len(), unfinished),
         (OUTCOMES_OUT_MAX, Some(1_000)),
         "the watcher knows that more follow"
     );
@@ -207,25 +207,25 @@ fn a_watcher_that_acknowledges_nothing_gets_one_window_and_then_the_rest() {
     for part in received.chunks(4_096) {
         harness.deliver(user, part);
     }
-    let (outcomes, open) = take_outcomes(&mut harness, user);
-    assert_eq!((outcomes.len(), open), (1_000, Some(0)));
+    let (outcomes, unfinished) = take_outcomes(&mut harness, user);
+    assert_eq!((outcomes.len(), unfinished), (1_000, Some(0)));
 }
 
 #[test]
-fn waiting_leased_and_arriving_tasks_are_cancelled_alike() {
+fn cancel_covers_waiting_leased_and_downloading_tasks() {
     let mut harness = Harness::new();
     harness.submit_tasks(template(0), 3);
     let worker = harness.add_worker("w1", 2);
     let attempts = harness.take_assigned(worker);
     assert_eq!(attempts.len(), 2, "the third task waits for a slot");
     harness.finish(worker, attempts[0], &[1]);
-    let arriving = attempts[0];
+    let downloading = attempts[0];
     let third = harness.take_assigned(worker);
     let user = harness.add_user();
     harness.cancel(user, &[(1, 3)]);
     let mut cancelled_attempts = cancelled(&harness.take_frames(worker));
     cancelled_attempts.sort_unstable();
-    let mut held = [vec![arriving, attempts[1]], third].concat();
+    let mut held = [vec![downloading, attempts[1]], third].concat();
     held.sort_unstable();
     assert_eq!(
         cancelled_attempts, held,
@@ -262,11 +262,15 @@ fn overlapping_and_reversed_ranges_name_each_task_once() {
         frames.contains(&Frame::from(muster_proto::wire::Cancelled { count: 4 })),
         "{frames:?}"
     );
-    let mut open = frames.iter().filter_map(|frame| match frame {
+    let mut unfinished = frames.iter().filter_map(|frame| match frame {
         Frame::Outcomes(outcomes) => Some(outcomes.open),
         _ => None,
     });
-    assert_eq!(open.next_back(), Some(2), "tasks 1 and 6 are unfinished");
+    assert_eq!(
+        unfinished.next_back(),
+        Some(2),
+        "tasks 1 and 6 are unfinished"
+    );
     assert_eq!(harness.outcomes().len(), 4);
 }
 
@@ -391,9 +395,9 @@ fn a_submitter_touches_only_tasks_of_their_own() {
         [Frame::from(Cancelled { count: 1 })]
     );
     harness.watch(dave, &[(1, 6)]);
-    let (outcomes, open) = take_outcomes(&mut harness, dave);
+    let (outcomes, unfinished) = take_outcomes(&mut harness, dave);
     let tasks: Vec<TaskId> = outcomes.iter().map(|outcome| outcome.task).collect();
-    assert_eq!((tasks, open), (vec![TaskId(6)], Some(0)));
+    assert_eq!((tasks, unfinished), (vec![TaskId(6)], Some(0)));
     let owner = harness.connect(&person(Role::User, "olga"));
     harness.cancel(owner, &[(1, 6)]);
     harness.tick();

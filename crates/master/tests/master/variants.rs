@@ -142,14 +142,14 @@ fn an_illegal_instruction_is_tried_again_on_a_higher_level_if_there_is_one() {
     };
     // The task crashes on a level 2 CPU. It gets a second attempt only if another worker has a
     // higher level.
-    for (highest, attempts) in [(2, 1), (4, 2)] {
+    for (new_worker_level, attempts) in [(2, 1), (4, 2)] {
         let mut harness = Harness::new();
         harness.submit_tasks(template(0), 1);
         let old = harness.add_worker("old", 1);
         offer(&mut harness, old, Resources::cores(1), 2);
         let first = harness.take_assigned(old)[0];
         let new = harness.add_worker("new", 1);
-        offer(&mut harness, new, Resources::cores(1), highest);
+        offer(&mut harness, new, Resources::cores(1), new_worker_level);
         harness.end(old, first, illegal(2));
         if attempts == 2 {
             let (old_frames, new_frames) = (harness.take_frames(old), harness.take_frames(new));

@@ -57,7 +57,7 @@ impl Player {
                 {
                     replay.add(event);
                 }
-                view.project.add(at_ms, replay.status());
+                view.project.set_overview_and_status(at_ms, replay.status());
                 view.failed = replay.failed.iter().cloned().collect();
             }
             let [at, length] = [at_ms, self.length_ms].map(|ms| seconds(ms as f64 / 1e3));
@@ -72,7 +72,7 @@ impl Player {
                 }
                 Ok(None) => return Ok(()),
                 Ok(Some(key)) if view.handle_quit_key(key) => return Ok(()),
-                Ok(Some(key)) if view.is_typing => view.press(key),
+                Ok(Some(key)) if view.is_editing_filter => view.press(key),
                 Ok(Some(KeyCode::Char(' '))) => is_paused = !is_paused,
                 Ok(Some(KeyCode::Char('+'))) => speed = speed.saturating_mul(2),
                 Ok(Some(KeyCode::Char('-'))) => speed = speed.div_ceil(2),

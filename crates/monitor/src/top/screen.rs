@@ -21,25 +21,26 @@ impl View {
     pub fn draw(&mut self, frame: &mut Frame<'_>) {
         let header = header_lines(&self.project, frame.area().width.into());
         let rows = [Length(height_of(&header)), Length(3), Min(3), Length(1)];
-        let [top, trend, body, footer] = Layout::vertical(rows).areas(frame.area());
-        frame.render_widget(Paragraph::new(header), top);
+        let [header_area, sparkline_area, body, footer] =
+            Layout::vertical(rows).areas(frame.area());
+        frame.render_widget(Paragraph::new(header), header_area);
         // Divide the load history into one time step per column, and plot the mean number of
         // running tasks in each step.
-        let steps = Steps::of(&self.project, None, trend.width.into());
+        let steps = Steps::of(&self.project, None, sparkline_area.width.into());
         let running = steps.map(|steps| steps.all_running(self.project.history.samples()));
         let running = running
             .into_iter()
             .flatten()
             // The sparkline takes integers, so scale the means up to keep their fractions.
             .map(|tasks| (tasks * 100.0) as u64);
-        frame.render_widget(Sparkline::default().data(running), trend);
+        frame.render_widget(Sparkline::default().data(running), sparkline_area);
         match self.page {
             Page::Overview => self.draw_overview(frame, body),
             Page::Workers if self.workers.is_some() => self.draw_workers(frame, body),
             Page::Workers | Page::Links => self.draw_links(frame, body),
             Page::Worker => self.draw_worker(frame, body),
             Page::Site => {
-                let tables = tables::site(&self.project.status, &self.chosen.site);
+                let tables = tables::site(&self.project.status, &self.selected.site);
                 let text: String = tables.iter().map(|table| table.plain()).collect();
                 let rows = text.lines().map(|line| [line.to_owned()]).collect();
                 self.draw_table(frame, body, [("site", Fill(1))], rows);
@@ -53,18 +54,18 @@ impl View {
                     .task
                     .record
                     .as_ref()
-                    .map(last_lines)
+                    .map(stderr_lines)
                     .unwrap_or_default(),
             ),
             Page::Help => draw_lines(frame, body, &HELP.map(str::to_owned)),
         }
-        let keys = if self.is_typing || !self.filter.is_empty() {
+        let footer_text = if self.is_editing_filter || !self.filter.is_empty() {
             format!("filter: {}", escape_control(&self.filter))
         } else {
             self.key_hints.to_owned()
         };
         let reversed = Style::new().add_modifier(Modifier::REVERSED);
-        frame.render_widget(Paragraph::new(keys).style(reversed), footer);
+        frame.render_widget(Paragraph::new(footer_text).style(reversed), footer);
     }
 
     fn draw_overview(&mut self, frame: &mut Frame<'_>, area: Rect) {
@@ -129,7 +130,7 @@ impl View {
             .workers
             .iter()
             .flat_map(|page| &page.notes)
-            .take(NOTES_SHOWN);
+            .take(WARNINGS_SHOWN);
         let notes: Vec<Line<'_>> = notes
             .map(|note| Line::raw(escape_control(&note.to_string())))
             .collect();
@@ -285,7 +286,7 @@ fn header_lines(project: &LiveProject, width: usize) -> Vec<Line<'static>> {
     let state = project
         .last_error
         .as_ref()
-        .map(|trouble| format!("no answer: {trouble}"));
+        .map(|error| format!("no answer: {error}"));
     let mut lines = vec![bold(&format!(
         "{}: {}",
         project.name,
@@ -300,7 +301,7 @@ fn header_lines(project: &LiveProject, width: usize) -> Vec<Line<'static>> {
     lines.extend(
         project
             .warnings()
-            .take(NOTES_SHOWN.max(project.problems().count()))
+            .take(WARNINGS_SHOWN.max(project.problems().count()))
             .flat_map(|note| wrap(&note.with_remedy(), width))
             .map(|line| bold(&line)),
     );
@@ -320,10 +321,10 @@ fn header_lines(project: &LiveProject, width: usize) -> Vec<Line<'static>> {
         )))
     }));
     // A single time step spans the whole load history.
-    let length_s = Steps::of(project, None, 1).map_or(0.0, |steps| steps.step_ms as f64 / 1e3);
+    let history_s = Steps::of(project, None, 1).map_or(0.0, |steps| steps.step_ms as f64 / 1e3);
     lines.push(Line::raw(format!(
         "running tasks, over {}:",
-        seconds(length_s)
+        seconds(history_s)
     )));
     lines
 }
@@ -347,7 +348,7 @@ fn submit_line(project: &LiveProject, submit: &SubmitProgress) -> String {
 }
 
 /// Returns a title followed by the tail of the task's stderr.
-fn last_lines(task: &TaskRecord) -> Vec<String> {
+fn stderr_lines(task: &TaskRecord) -> Vec<String> {
     let title = format!("the last lines of {}:", task.task);
     [title]
         .into_iter()
@@ -394,6 +395,6 @@ const HELP: [&str; 11] = [
     "q, Ctrl-C  leave",
 ];
 /// Maximum number of warnings on the screen.
-const NOTES_SHOWN: usize = 4;
+const WARNINGS_SHOWN: usize = 4;
 const REASONS_SHOWN: usize = 3;
 const BAR_WIDTH: usize = 16;

@@ -27,11 +27,11 @@ pub(super) struct View {
     /// Rows that do not contain this text are left out.
     pub filter: String,
     /// Whether key presses edit the filter.
-    pub is_typing: bool,
+    pub is_editing_filter: bool,
     /// The key hints in the footer.
     pub key_hints: &'static str,
     /// The most recently selected site and worker.
-    pub chosen: WorkerKey,
+    pub selected: WorkerKey,
     pub row: TableState,
     /// The pages that Esc returns to, each with its selected row.
     back_stack: Vec<(Page, Option<usize>)>,
@@ -79,9 +79,9 @@ impl View {
             task: TaskDetails::default(),
             sort: Sort::Size,
             filter: String::new(),
-            is_typing: false,
+            is_editing_filter: false,
             key_hints: "q quit  o overview  w workers  f failed  Enter details  / filter  ? keys",
-            chosen: WorkerKey::default(),
+            selected: WorkerKey::default(),
             row: TableState::default().with_selected(0),
             back_stack: Vec::new(),
         }
@@ -90,7 +90,8 @@ impl View {
     /// Returns whether this key quits `muster top`. Esc first goes back a page or clears the
     /// filter, and quits only if neither is possible. Pass other keys to [`press`](Self::press).
     pub fn handle_quit_key(&mut self, key: KeyCode) -> bool {
-        !self.is_typing && (key == KeyCode::Char('q') || key == KeyCode::Esc && !self.go_back())
+        !self.is_editing_filter
+            && (key == KeyCode::Char('q') || key == KeyCode::Esc && !self.go_back())
     }
 
     /// Returns to the previous page or clears the filter. Returns `false` if already at the top.
@@ -109,7 +110,7 @@ impl View {
     }
 
     pub fn press(&mut self, key: KeyCode) {
-        if self.is_typing {
+        if self.is_editing_filter {
             return self.type_filter(key);
         }
         let is_one_of =
@@ -130,7 +131,7 @@ impl View {
             self.task.record = record;
             self.open(Page::Log);
         } else if is_one_of("/") {
-            self.is_typing = true;
+            self.is_editing_filter = true;
         } else if key == KeyCode::Down || is_one_of("j") {
             self.row.select_next();
         } else if key == KeyCode::Up || is_one_of("k") {
@@ -140,7 +141,7 @@ impl View {
         } else if key == KeyCode::PageUp {
             self.row.scroll_up_by(PAGE_ROWS);
         } else if key == KeyCode::Enter
-            && let Some(page) = self.choose_row()
+            && let Some(page) = self.select_row()
         {
             self.task = TaskDetails::default();
             self.open(page);
@@ -148,19 +149,19 @@ impl View {
     }
 
     /// Remembers the site or worker in the selected row, and returns the row's detail page.
-    fn choose_row(&mut self) -> Option<Page> {
+    fn select_row(&mut self) -> Option<Page> {
         let row = self.row.selected().unwrap_or(0);
         Some(match self.page {
             Page::Overview if !self.project.sites().is_empty() => {
-                self.chosen.site = self.project.sites().get(row)?.site.clone();
+                self.selected.site = self.project.sites().get(row)?.site.clone();
                 Page::Site
             }
             Page::Workers if self.workers.is_some() => {
-                self.chosen = self.workers().get(row)?.key.clone();
+                self.selected = self.workers().get(row)?.key.clone();
                 Page::Worker
             }
             Page::Overview | Page::Workers | Page::Links => {
-                self.chosen.site = self.links().get(row)?.peer.site.clone();
+                self.selected.site = self.links().get(row)?.peer.site.clone();
                 Page::Site
             }
             Page::Worker => Page::Task(self.worker_tasks().get(row)?.task),
@@ -185,7 +186,7 @@ impl View {
         } else if key == KeyCode::Backspace {
             self.filter.pop();
         } else if [KeyCode::Enter, KeyCode::Esc].contains(&key) {
-            self.is_typing = false;
+            self.is_editing_filter = false;
         }
     }
 
@@ -212,7 +213,7 @@ impl View {
     /// Returns the selected worker, or `None` if it has disconnected.
     pub fn worker(&self) -> Option<&WorkerInfo> {
         let workers = &self.workers.as_ref()?.workers;
-        workers.iter().find(|worker| worker.key == self.chosen)
+        workers.iter().find(|worker| worker.key == self.selected)
     }
 
     /// Returns the selected worker's tasks, longest-running first.
@@ -303,7 +304,7 @@ mod tests {
         };
         (status.tasks.waiting, status.failed) = (12, 3);
         let mut view = View::new(LiveProject::default());
-        view.project.add(0, status);
+        view.project.set_overview_and_status(0, status);
         let text = screen(&mut view);
         assert!(
             text.contains("10 queued") && text.contains("3 failed") && text.contains("5.00 MB"),

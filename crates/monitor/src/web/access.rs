@@ -69,7 +69,7 @@ impl Access {
     }
 
     /// Returns whether a URL's query string contains the correct token.
-    pub fn is_in_query(&self, query: Option<&str>) -> bool {
+    pub fn has_token_in_query(&self, query: Option<&str>) -> bool {
         let mut parts = query.unwrap_or_default().split('&');
         parts.any(|part| {
             part.strip_prefix("token=")

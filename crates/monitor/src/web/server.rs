@@ -87,7 +87,7 @@ impl Server {
             .header("x-content-type-options", "nosniff");
         let (path, query) = (request.uri().path(), request.uri().query());
         let refusal = self.access.check(request.headers()).err();
-        if self.access.is_in_query(query) && refusal != Some(AccessRefusal::Alien) {
+        if self.access.has_token_in_query(query) && refusal != Some(AccessRefusal::Alien) {
             // Redirect, so that the token stays out of browser history and other servers' logs.
             let redirect = response
                 .status(StatusCode::SEE_OTHER)

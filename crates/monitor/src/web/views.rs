@@ -249,11 +249,16 @@ async fn workers_page(follower: &ProjectFollower, query: &str) -> Markup {
 }
 
 async fn tasks_page(follower: &ProjectFollower, query: &str) -> Markup {
-    let choice = TaskListFilter::of_query(query);
-    let searched_tasks = match choice.submit {
+    let filter = TaskListFilter::of_query(query);
+    let searched_tasks = match filter.submit {
         None => Some(TaskSet::from_iter([(TaskId(1), TaskId(TASK_NUMBER_MAX))])),
-        Some(first) => (follower.project().overview.submits.iter())
-            .find(|submit| submit.ranges.first().is_some_and(|range| range.0 == first))
+        Some(first_task_of_submit) => (follower.project().overview.submits.iter())
+            .find(|submit| {
+                submit
+                    .ranges
+                    .first()
+                    .is_some_and(|range| range.0 == first_task_of_submit)
+            })
             .map(|submit| submit.ranges.iter().copied().collect()),
     };
     let Some(searched_tasks) = searched_tasks else {
@@ -262,10 +267,10 @@ async fn tasks_page(follower: &ProjectFollower, query: &str) -> Markup {
         );
     };
     match follower
-        .request_details(async |client| find_tasks(client, &choice, &searched_tasks).await)
+        .request_details(async |client| find_tasks(client, &filter, &searched_tasks).await)
         .await
     {
-        Some(found) => pages::tasks(&choice, &found.records, found.next, &found.notes),
+        Some(found) => pages::tasks(&filter, &found.records, found.next, &found.notes),
         None => pages::alert(NO_ANSWER),
     }
 }

@@ -124,7 +124,7 @@ impl AfterArgs {
         dependencies.extend(self.outputs());
         let predecessors = dependencies
             .iter()
-            .flat_map(TaskDependency::successes)
+            .flat_map(TaskDependency::required_predecessors)
             .collect();
         master
             .with_client(async |client| warn_of_failed_predecessors(client, &predecessors).await)?;

@@ -104,7 +104,7 @@ impl EventSource {
     /// Fails if the log is not found, or its master is unreachable or does not send it.
     pub fn log(&self) -> Result<LogFile, CommandError> {
         match self.find()? {
-            (_, LogLocation::File(path)) => Ok(LogFile::Own(path)),
+            (_, LogLocation::File(path)) => Ok(LogFile::Original(path)),
             (name, LogLocation::Master(master)) => {
                 let copy = master.with_client(download)?;
                 Ok(LogFile::Copy(copy.ok_or(NoEvents { name })?))
@@ -149,7 +149,7 @@ pub enum LogLocation {
 #[derive(Debug)]
 pub enum LogFile {
     /// The original log file.
-    Own(PathBuf),
+    Original(PathBuf),
     /// A downloaded copy, which is deleted on drop.
     Copy(NamedTempFile),
 }
@@ -157,7 +157,7 @@ pub enum LogFile {
 impl LogFile {
     pub fn path(&self) -> &Path {
         match self {
-            LogFile::Own(path) => path,
+            LogFile::Original(path) => path,
             LogFile::Copy(file) => file.path(),
         }
     }

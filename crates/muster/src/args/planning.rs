@@ -56,13 +56,13 @@ pub struct Replay {
     /// The run's dependencies, updated to each predecessor's latest retry.
     pub dependencies: Vec<TaskDependency>,
     /// Predecessors that need not be waited for, because a later run has delivered their results.
-    pub replaced: TaskSet,
+    pub satisfied_predecessors: TaskSet,
 }
 
 impl PlanningArgs {
     /// Returns which tasks of earlier runs to skip. For example, `--resume-failed` skips the tasks
     /// that succeeded.
-    pub fn resumed(&self) -> Resumed {
+    pub fn tasks_to_skip(&self) -> Resumed {
         match (self.resume_failed, self.resume) {
             _ if self.replay.is_some() => Resumed::Succeeded,
             _ if self.resume_changed => Resumed::Unchanged,
@@ -74,7 +74,7 @@ impl PlanningArgs {
 
     /// Whether this is a dry run that does not depend on earlier runs.
     pub fn is_plain_dry_run(&self) -> bool {
-        self.dry_run && self.resumed() == Resumed::Nothing
+        self.dry_run && self.tasks_to_skip() == Resumed::Nothing
     }
 
     /// For `muster retry --run`, applies overrides such as `--memory` to `spec`. If the run was a
@@ -130,10 +130,10 @@ impl PlanningArgs {
         if let Some(replay) = &self.replay {
             replay.run.apply_to(plan)?;
             plan.ensemble_mut()
-                .skip_predecessors(replay.replaced.clone());
+                .skip_predecessors(replay.satisfied_predecessors.clone());
         }
         print_warnings(warn_of_failed_outputs(&plan.start, &plan.ensemble));
-        let kept_tasks = match self.resumed() {
+        let kept_tasks = match self.tasks_to_skip() {
             Resumed::Nothing => KeptTasks::default(),
             Resumed::Ended | Resumed::Succeeded | Resumed::Unchanged => {
                 self.load_resume_state(plan, master)?.decide(plan, logged)?
@@ -174,7 +174,7 @@ impl PlanningArgs {
         plan: &mut RunPlan,
         master: &MasterAddressArgs,
     ) -> Result<Resume, CommandError> {
-        let mut resume = Resume::read(plan, self.resumed())?;
+        let mut resume = Resume::read(plan, self.tasks_to_skip())?;
         // An empty master name means a local run, which has no existing master to ask.
         if !plan.start.master.is_empty() {
             // Contact the master even if all tasks are skipped, because a later `--after last` or

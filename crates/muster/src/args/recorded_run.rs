@@ -137,7 +137,8 @@ fn find_task(run: &mut RunRecord, text: &str) -> Result<Option<TaskEntry>, Comma
     let Ok(number) = text.strip_prefix('t').unwrap_or(text).parse::<u64>() else {
         return Ok(None);
     };
-    let entries = run.read_ends(&|entry| entry.number == number || entry.task.0 == number)?;
+    let entries =
+        run.read_ended_tasks(&|entry| entry.number == number || entry.task.0 == number)?;
     let by_position = entries.iter().rfind(|entry| entry.number == number);
     let is_local = is_local(run)?;
     let by_id = entries

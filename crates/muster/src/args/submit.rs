@@ -51,11 +51,11 @@ pub struct SubmitArgs {
 
 impl SubmitArgs {
     /// Returns the ensemble (the set of tasks) that the options describe. The output directory may
-    /// contain placeholders, so it is added to `filled_texts`, which are expanded for each task.
+    /// contain placeholders, so it is added to `result_paths`, which are expanded for each task.
     pub fn spec(&self, in_place: Option<InPlace>) -> EnsembleSpec {
         let output_dir = os_text::encode(self.receive.output_dir().as_os_str().as_encoded_bytes());
         let mut spec = EnsembleSpec {
-            filled_texts: vec![output_dir.into_owned()],
+            result_paths: vec![output_dir.into_owned()],
             ..self.tasks.spec(TaskHosts::Others, in_place)
         };
         self.planning.override_options(&mut spec);

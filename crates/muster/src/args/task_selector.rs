@@ -94,7 +94,7 @@ impl TaskSelector {
     pub fn parse_at(text: &str, master: &MasterAddressArgs) -> Result<TaskSelector, CommandError> {
         let selector = TaskSelector::parse(text)?;
         let name = master.name()?;
-        let Some(mut submit) = selector.command(&name)? else {
+        let Some(mut submit) = selector.recorded_submit(&name)? else {
             return Ok(selector);
         };
         if submit.progress == SubmitProgress::Begun {
@@ -137,7 +137,7 @@ impl TaskSelector {
     ///
     /// # Errors
     /// Fails if no command matches, or a record is unreadable.
-    pub fn command(&self, name: &str) -> Result<Option<LastSubmit>, CommandError> {
+    pub fn recorded_submit(&self, name: &str) -> Result<Option<LastSubmit>, CommandError> {
         let (word, origin, directory) = match self {
             TaskSelector::All | TaskSelector::Ranges(_) => return Ok(None),
             TaskSelector::Last => ("last", "host", None),
@@ -165,7 +165,7 @@ impl TaskSelector {
             TaskSelector::All => Ok(vec![(TaskId(1), TaskId(u64::MAX))]),
             TaskSelector::Ranges(ranges) => Ok(ranges.clone()),
             TaskSelector::Last | TaskSelector::Here => {
-                Ok(self.command(name)?.unwrap_or_default().ranges)
+                Ok(self.recorded_submit(name)?.unwrap_or_default().ranges)
             }
         }
     }
@@ -180,11 +180,11 @@ pub(super) fn current_directory() -> String {
 ///
 /// # Errors
 /// Fails if the master lacks some of the tasks, or has reused their numbers.
-pub fn check_last(last: &LastSubmit, numbering: &Numbering) -> Result<(), BadSelector> {
+pub fn check_last_submit(submit: &LastSubmit, numbering: &Numbering) -> Result<(), BadSelector> {
     let lost = || BadSelector::Lost {
-        tasks: last.ranges.clone(),
+        tasks: submit.ranges.clone(),
     };
-    last.is_in(numbering).then_some(()).ok_or_else(lost)
+    submit.is_in(numbering).then_some(()).ok_or_else(lost)
 }
 
 /// Returns the tasks that `text` selects at the master `name`, after checking that they exist. A
@@ -207,8 +207,8 @@ pub fn existing_tasks(
         return Ok(existing);
     }
     check_not_lost(&selected, name, numbering)?;
-    if let Some(command) = selector.command(name)? {
-        check_last(&command, numbering)?;
+    if let Some(command) = selector.recorded_submit(name)? {
+        check_last_submit(&command, numbering)?;
     }
     let mut range_bounds = selected.ranges().flat_map(|(first, last)| [first, last]);
     if let Some(task) = range_bounds.find(|task| numbering.is_skipped(*task)) {

@@ -364,7 +364,7 @@ impl TaskArgs {
             from_csv: self.from_csv.clone(),
             settings: options.template(hosts, in_place),
             options,
-            filled_texts: Vec::new(),
+            result_paths: Vec::new(),
             row_options: self.row_options(),
             is_verbatim: false,
             map: None,

@@ -1,7 +1,7 @@
 //! `muster cancel`: cancels tasks.
 
 use clap::Args;
-use muster_deploy::cluster::reserves::{unreached, warn_of_unreachable_sites};
+use muster_deploy::cluster::reserves::{unreachable_reserves, warn_of_unreachable_sites};
 use muster_proto::Role;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::limits::RANGES_MAX;
@@ -33,7 +33,7 @@ pub fn cancel(args: &CancelArgs) -> Result<ExitCode, CommandError> {
         // master cannot tell whether such tasks still match `waiting` or `running`.
         if tasks.is_by_state()
             && let Some(reserve) =
-                unreached(&client.status().await?).find(|reserve| reserve.tasks > 0)
+                unreachable_reserves(&client.status().await?).find(|reserve| reserve.tasks > 0)
         {
             return Err(StatesUnknown(reserve.site.clone()).into());
         }

@@ -10,7 +10,7 @@ use muster_deploy::cluster::daemon::{Daemon, with_listen_option};
 use muster_deploy::cluster::site_plan::{SiteKind, has_custom_options};
 use muster_deploy::cluster::{account, joined_site, primary, reserves};
 use muster_deploy::options::offered_data::OfferedDataArgs;
-use muster_deploy::options::pool_words::{pool_add_words, pool_words};
+use muster_deploy::options::pool_words::{pool_add_arguments, pool_arguments};
 use muster_deploy::pool_site::{Site, remove_pools};
 use muster_deploy::services::{self, Manager, own_catalog};
 use muster_frontend::connect::find_master::projects_here;
@@ -67,14 +67,14 @@ pub fn down(args: &DownArgs) -> Result<ExitCode, CommandError> {
     }
     let restart_command = build_restart_command(&site, kind, &master, &foreman)?;
     // Contact the standby first, so that nothing has changed if this step fails.
-    let other_master = hold_back_standby(&master)?;
-    if other_master != OtherMaster::KeepsRunning {
+    let remote_master = hold_back_standby(&master)?;
+    if remote_master != RemoteMaster::KeepsRunning {
         reserves::withdraw_from_sites(&master)?;
     }
     if kind == SiteKind::Joined {
         joined_site::remember(&site)?;
     }
-    for pool in remove_pools(&site, &PoolDir::all(&site.pools()))? {
+    for pool in remove_pools(&site, &PoolDir::all(&site.pools_dir()))? {
         print(&format!(
             "pool {pool} is removed; it has no jobs any more\n"
         ))?;
@@ -82,7 +82,7 @@ pub fn down(args: &DownArgs) -> Result<ExitCode, CommandError> {
     // Drop the reserve only after the pools are gone, so that no master refills it.
     reserves::drop_at_site(&site)?;
     foreman.uninstall()?;
-    if other_master == OtherMaster::HeldBack {
+    if remote_master == RemoteMaster::HeldBack {
         // Repeat `hold_back_standby`'s request, which may have expired while the pools' jobs were
         // ending.
         primary::request(&primary::of_project(&name), &CopyRequest::PrepareStop)?;
@@ -93,7 +93,7 @@ pub fn down(args: &DownArgs) -> Result<ExitCode, CommandError> {
     if kind == SiteKind::OfProject {
         deregister_site(&site)?;
     }
-    if other_master == OtherMaster::KeepsRunning {
+    if remote_master == RemoteMaster::KeepsRunning {
         return print(&format!(
             "{name} is down on this host only, because its master on another host is in charge; `{restart_command}` starts it here again\n"
         ));
@@ -112,7 +112,7 @@ pub fn down(args: &DownArgs) -> Result<ExitCode, CommandError> {
 
 /// What happens to the project's master on another host.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum OtherMaster {
+enum RemoteMaster {
     None,
     /// The other master is a standby, and waits for the next `muster up`.
     HeldBack,
@@ -121,12 +121,12 @@ enum OtherMaster {
 }
 
 /// Makes this host's master the primary, and keeps its standby from taking over.
-fn hold_back_standby(master: &Daemon) -> Result<OtherMaster, CommandError> {
+fn hold_back_standby(master: &Daemon) -> Result<RemoteMaster, CommandError> {
     if master.has_argument("--standby") {
-        return Ok(OtherMaster::KeepsRunning);
+        return Ok(RemoteMaster::KeepsRunning);
     }
     if master.installed.is_none() || !may_have_standby(master) {
-        return Ok(OtherMaster::None);
+        return Ok(RemoteMaster::None);
     }
     let _waiting = Waiting::for_event("the standby to be told that the project stops");
     // (Re)start the master first, because it may have crashed or may run a release without
@@ -138,7 +138,7 @@ fn hold_back_standby(master: &Daemon) -> Result<OtherMaster, CommandError> {
     })
     .is_none()
     {
-        return Ok(OtherMaster::KeepsRunning);
+        return Ok(RemoteMaster::KeepsRunning);
     }
     if !primary::is_here(&master.name) {
         if !primary::wait_for_standby(&location) {
@@ -147,7 +147,7 @@ fn hold_back_standby(master: &Daemon) -> Result<OtherMaster, CommandError> {
         primary::hand_over(&location)?;
     }
     primary::request(&location, &CopyRequest::PrepareStop)?;
-    Ok(OtherMaster::HeldBack)
+    Ok(RemoteMaster::HeldBack)
 }
 
 fn may_have_standby(master: &Daemon) -> bool {
@@ -166,34 +166,34 @@ fn build_restart_command(
     foreman: &Daemon,
 ) -> Result<String, CommandError> {
     let install =
-        |daemon: &Daemon| format!("muster service install {}", shell_quote(daemon.words()));
+        |daemon: &Daemon| format!("muster service install {}", shell_quote(daemon.arguments()));
     let (mut commands, mut up_args) = (Vec::new(), vec![site.name.clone()]);
     if master.installed.is_some()
-        && master.words() != with_listen_option(&["master", "--project", &site.name])
+        && master.arguments() != with_listen_option(&["master", "--project", &site.name])
     {
         commands.push(install(master));
     }
     if has_custom_options(foreman, kind) {
         commands.push(install(foreman));
     } else {
-        up_args.extend(OfferedDataArgs::data_arguments_in(foreman.words()));
+        up_args.extend(OfferedDataArgs::data_arguments_in(foreman.arguments()));
     }
     let main_pool = kind
         .main_pool(site, PoolChoice::Auto)?
         .filter(|pool| PoolChoice::can_name(&pool.system));
     if let Some(pool) = &main_pool {
         up_args.push(format!("--pool={}", pool.system.name()));
-        up_args.extend(pool_words(pool, kind.overlay()));
+        up_args.extend(pool_arguments(pool, kind.default_overlay()));
     } else if foreman.installed.is_some() {
         up_args.push("--pool=none".to_owned());
     }
     commands.push(format!("muster up {}", shell_quote(&up_args)));
-    for dir in PoolDir::all(&site.pools()) {
+    for dir in PoolDir::all(&site.pools_dir()) {
         let pool = dir.definition()?;
         if Some(&pool) != main_pool.as_ref() {
             commands.push(format!(
                 "muster pool add {}",
-                shell_quote(&pool_add_words(&site.name, &pool))
+                shell_quote(&pool_add_arguments(&site.name, &pool))
             ));
         }
     }
@@ -206,7 +206,7 @@ fn remove_unused_catalog() -> Result<(), CommandError> {
     // The catalog is unused if it is the last service, has the default options, and no other host
     // belongs to the federation.
     if let [only_service] = &services::definition::of_current_keys()?[..]
-        && catalog.words() == with_listen_option(&["catalog", "start"])
+        && catalog.arguments() == with_listen_option(&["catalog", "start"])
         && joined::host(None).is_none()
         && (KeysArgs { keys: None })
             .authority()?
@@ -267,7 +267,7 @@ fn default_target() -> Result<Option<String>, CommandError> {
     if projects.len() > 1 {
         return Err(DownError::Ambiguous(projects.join(", ")).into());
     }
-    let site = account::roles()
+    let site = account::identities()
         .into_iter()
         .find(|membership| membership.role == Role::Foreman)
         .map(|membership| membership.site);

@@ -10,7 +10,7 @@ use muster_frontend::Client;
 use muster_frontend::describe::ensemble::EnsembleSpec;
 use muster_frontend::describe::in_place::{DirectoryMarker, MarkerLifetime};
 use muster_frontend::describe::task_options::values::{GpuAmount, parse_gpus};
-use muster_frontend::describe::task_options::{PassedVariables, TaskOptions, select_variables};
+use muster_frontend::describe::task_options::{InheritedVariables, TaskOptions, select_variables};
 use muster_frontend::local::embedded::{EmbeddedFederation, FederationPlan};
 use muster_frontend::local::scratch::{Cleanup, Scratch, command_scratch};
 use muster_frontend::receive::notes::{RunNotes, Syntax};
@@ -116,9 +116,9 @@ impl ExecArgs {
                 StreamPaths::of_this_process(scratch.path())?
             };
             let passed_variables = if self.is_remote() && in_place.is_some() {
-                PassedVariables::All
+                InheritedVariables::All
             } else {
-                PassedVariables::None
+                InheritedVariables::None
             };
             let mut spec = EnsembleSpec {
                 command: self.command.clone(),
@@ -166,8 +166,8 @@ impl ExecArgs {
         spec: &EnsembleSpec,
         scratch: &Scratch,
     ) -> Result<u8, CommandError> {
-        let tasks = RunPlan::new(spec, RunStart::now(None))?;
-        print_warnings(tasks.ensemble.take_warnings());
+        let run_plan = RunPlan::new(spec, RunStart::now(None))?;
+        print_warnings(run_plan.ensemble.take_warnings());
         let mut interrupt = Interrupt::listen()?;
         if self.is_remote() {
             let master = MasterAddressArgs {
@@ -178,22 +178,30 @@ impl ExecArgs {
                 includes_runs: false,
             };
             let client = master.connect(RECONNECT_TIMEOUT).await?;
-            let code = run_task(&client, MasterUse::Shared, tasks, scratch, &mut interrupt).await;
+            let code = run_task(
+                &client,
+                MasterUse::Shared,
+                run_plan,
+                scratch,
+                &mut interrupt,
+            )
+            .await;
             client.close().await;
             return code;
         }
         // No project was named, so start a temporary master with no foremen and one task slot.
-        let plan = HostCapacity::of_this_host().plan(tasks.ensemble.resources(), 0, Some(1))?;
+        let federation_plan =
+            HostCapacity::of_this_host().plan(run_plan.ensemble.resources(), 0, Some(1))?;
         let federation = EmbeddedFederation::start(FederationPlan {
             has_event_log: false,
             dir: scratch.path().join("federation"),
-            ..plan
+            ..federation_plan
         })
         .await?;
         let code = run_task(
             federation.client(),
             MasterUse::Exclusive,
-            tasks,
+            run_plan,
             scratch,
             &mut interrupt,
         )
@@ -247,7 +255,7 @@ async fn run_task(
     }
     printer.summarize(&run.report(), false);
     // `run.taken` holds the task if another client has collected its result.
-    Ok(match (final_outcome, run.taken.pop_first()) {
+    Ok(match (final_outcome, run.collected_elsewhere.pop_first()) {
         (_, Some((task, _))) => return Err(ClientError::ResultTaken { task }.into()),
         (None, None) => OWN_FAILURE,
         (Some(outcome), None) if outcome.is_done() => {

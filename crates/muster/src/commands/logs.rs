@@ -105,13 +105,13 @@ pub fn logs(args: &LogsArgs) -> Result<ExitCode, CommandError> {
             } else {
                 None
             },
-            uses_checkpoints: has_checkpoints,
+            has_checkpoints,
             client: &client,
             task,
             source,
             attempt_no: None,
             printed_bytes: 0,
-            was_last_read_short: false,
+            has_file_shrunk: false,
         };
         match reader.read(args.follow).await {
             // A closed pipe, as in `muster logs | head`, is not an error.
@@ -191,10 +191,10 @@ struct OutputReader<'a> {
     /// Number of bytes printed from the current attempt.
     printed_bytes: u64,
     /// Whether the last read found the file smaller than the part already printed.
-    was_last_read_short: bool,
+    has_file_shrunk: bool,
     /// Whether the task resumes from checkpoints. If so, each attempt begins with output that was
     /// already printed.
-    uses_checkpoints: bool,
+    has_checkpoints: bool,
 }
 
 /// Whether more output is available at once.
@@ -247,12 +247,12 @@ impl OutputReader<'_> {
             // The file has shrunk. Either the task truncated it, or the task has just ended and the
             // file was removed. In the second case the next read reports the end, so start over
             // only if the next read also finds a smaller file.
-            if std::mem::replace(&mut self.was_last_read_short, true) && !self.uses_checkpoints {
+            if std::mem::replace(&mut self.has_file_shrunk, true) && !self.has_checkpoints {
                 self.printed_bytes = 0;
             }
             return Ok(Progress::CaughtUp);
         }
-        self.was_last_read_short = false;
+        self.has_file_shrunk = false;
         let mut out = io::stdout().lock();
         out.write_all(&chunk.bytes)?;
         out.flush()?;
@@ -268,7 +268,7 @@ impl OutputReader<'_> {
         let is_new_attempt = self
             .attempt_no
             .replace(attempt_no)
-            .is_some_and(|last| last != attempt_no && !self.uses_checkpoints);
+            .is_some_and(|last| last != attempt_no && !self.has_checkpoints);
         if is_new_attempt {
             self.printed_bytes = 0;
             eprintln!("muster: {} runs again, attempt {attempt_no}", self.task);

@@ -106,16 +106,17 @@ pub fn master(args: &MasterArgs) -> Result<ExitCode, CommandError> {
 
 /// Runs a master until it is told to exit.
 fn run(args: &MasterArgs, project: &str) -> Result<(), CommandError> {
-    let projects = dirs::state()?.join("projects");
+    let projects_dir = dirs::state()?.join("projects");
     let state_dir = args.daemon.state_dir.clone();
     let state_dir = state_dir.map_or_else(|| default_state_dir(project), Ok)?;
     // Do not register an embedded master in this host's project list, because it serves only the
     // command that started it.
-    let register = if args.daemon.is_embedded() {
+    let registration_file = if args.daemon.is_embedded() {
         None
     } else {
-        fs::create_dir_all(&projects).map_err(|source| FileError::new(&projects, source))?;
-        Some(projects.join(project))
+        fs::create_dir_all(&projects_dir)
+            .map_err(|source| FileError::new(&projects_dir, source))?;
+        Some(projects_dir.join(project))
     };
     let listen = wildcard_address(MASTER_PORT);
     let options = args.daemon.options_with_scratch(state_dir, listen)?;
@@ -123,11 +124,11 @@ fn run(args: &MasterArgs, project: &str) -> Result<(), CommandError> {
         spawn_web_server(project, &options.keys_dir, address)?;
     }
     let discovery = args.discovery.discovery(&options.keys_dir);
-    if register.is_some() {
+    if registration_file.is_some() {
         muster_node::host_notes::watch_tunnels(muster_deploy::tunnel::notes);
     }
     daemon::run_master(&MasterOptions {
-        keeps_event_log: register.is_some() || args.event_log,
+        keeps_event_log: registration_file.is_some() || args.event_log,
         common: args.links.apply(options),
         advertise: args.discovery.without_catalog().advertise,
         project: project.to_owned(),
@@ -162,7 +163,7 @@ fn run(args: &MasterArgs, project: &str) -> Result<(), CommandError> {
                 .max_open_memory
                 .unwrap_or_else(|| muster_node::host::memory_bytes() / 4),
         },
-        register,
+        address_file: registration_file,
         discovery,
     })?;
     Ok(())

@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use std::thread;
 
 use clap::{Args, Subcommand};
-use muster_deploy::pool_site::{INTERVAL, PoolError, Site, dry_run_job, wait_for_removal};
+use muster_deploy::pool_site::{POLL_INTERVAL, PoolError, Site, dry_run_job, wait_for_removal};
 use muster_frontend::FileError;
 use muster_frontend::records::dirs;
 use muster_node::pools::{PoolDir, describe};
@@ -112,7 +112,7 @@ impl PoolArgs {
     fn find(&self) -> Result<(Site, PoolDir), CommandError> {
         let sites = self.site.sites()?.into_iter();
         let pools = sites.map(|site| {
-            let dir = PoolDir::new(&site.pools(), &self.name);
+            let dir = PoolDir::new(&site.pools_dir(), &self.name);
             (site, dir)
         });
         let mut matching: Vec<(Site, PoolDir)> = pools.filter(|(_, dir)| dir.exists()).collect();
@@ -127,7 +127,7 @@ impl PoolArgs {
         let (site, dir) = self.find()?;
         let mut definition = dir.definition()?;
         change(&mut definition);
-        dir.define(&definition)?;
+        dir.save_definition(&definition)?;
         note_missing_foreman(&site);
         Ok(ExitCode::Success)
     }
@@ -138,7 +138,7 @@ fn note_missing_foreman(site: &Site) {
     // Check twice, because a foreman that has just started needs a moment to take the site's lock.
     let is_unlocked = || site.lock().is_some();
     let is_missing = is_unlocked() && {
-        thread::sleep(2 * INTERVAL);
+        thread::sleep(2 * POLL_INTERVAL);
         is_unlocked()
     };
     if is_missing {
@@ -158,7 +158,7 @@ fn remove(args: &RemoveArgs) -> Result<ExitCode, CommandError> {
     } else {
         Desired::Removed
     };
-    dir.define(&definition)?;
+    dir.save_definition(&definition)?;
     wait_for_removal(&site, &dir)?;
     let name = &args.pool.name;
     print(&if args.keep_jobs {

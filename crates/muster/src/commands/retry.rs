@@ -137,7 +137,7 @@ fn retry_tasks<Run: Args + Into<SubmitArgs>>(
     let numbering = runtime.block_on(client.numbering())?;
     // Start with the records that earlier releases wrote. Current records are added below.
     let (mut submits, mut already_retried) = legacy::submits(&master_name, &numbering);
-    let (undownloaded, download_exit) =
+    let (download_only, download_exit) =
         runtime.block_on(download_pending_results(&client, &filter))?;
     let mut records = RecordedTasks::open(numbering.master)?;
     already_retried.extend(records.submitted.retried(&client));
@@ -152,9 +152,9 @@ fn retry_tasks<Run: Args + Into<SubmitArgs>>(
     let mut selection = runtime.block_on(selection)?;
     selection
         .tasks
-        .retain(|task, _| !undownloaded.contains(*task));
+        .retain(|task, _| !download_only.contains(*task));
     let count = selection.tasks.len() as u64;
-    if count == 0 && undownloaded.is_empty() {
+    if count == 0 && download_only.is_empty() {
         eprintln!(" no tasks to retry");
     }
     runtime.block_on(client.check_room(QueueSize::of(count, 0)))?;
@@ -167,9 +167,9 @@ fn retry_tasks<Run: Args + Into<SubmitArgs>>(
         let report = report_overlaps(&client, download_exit, is_unselected, print_note);
         runtime.block_on(report);
     }
-    let command = RecordedCommands::new::<Run>(master, &master_name);
+    let recorded_commands = RecordedCommands::new::<Run>(master, &master_name);
     let retry = Retry {
-        superseded: runtime.block_on(find_replaced_predecessors(
+        replaced_predecessors: runtime.block_on(find_replaced_predecessors(
             &client,
             &submits,
             &selected,
@@ -177,20 +177,21 @@ fn retry_tasks<Run: Args + Into<SubmitArgs>>(
         ))?,
         runtime: &runtime,
         client: &client,
-        name: &master_name,
+        master_name: &master_name,
         records: RefCell::new(records),
         submits,
         changes: args.changes(),
-        changed: args.tasks_with_overrides(&selection),
+        tasks_to_change: args.tasks_with_overrides(&selection),
         start: RunStart::now(None),
-        command: &command,
+        command: &recorded_commands,
     };
     let retried = retry.run(&selection.tasks)?;
     // Dependents were added automatically, so do not report those that were not retried.
     selection.tasks.retain(|task, _| {
         !selection.failed_dependents.contains(*task) || retried.contains_key(task)
     });
-    let is_complete = report_retries(&retry, selection.tasks, &retried)? && !selection.has_gaps;
+    let is_complete =
+        report_retries(&retry, selection.tasks, &retried)? && !selection.is_incomplete;
     runtime.block_on(client.close());
     Ok(if is_complete {
         download_exit
@@ -217,8 +218,8 @@ async fn download_pending_results(
         Some(TaskState::Failed) => filter.unfiltered().ranges(client).await?,
         Some(_) | None => filter.ranges(client).await?,
     };
-    let index = SubmittedTasks::read(client.master_id())?;
-    let undownloaded = index.unplaced(client, &scope.into_iter().collect());
+    let submitted_tasks = SubmittedTasks::read(client.master_id())?;
+    let undownloaded = submitted_tasks.unplaced(client, &scope.into_iter().collect());
     let states = client
         .task_states(
             &undownloaded
@@ -389,7 +390,7 @@ fn report_retries(
         let (old_ids, new_ids) = (to_ranges(old_ids), to_ranges(new_ids));
         LastSubmit {
             ranges: new_ids.clone(),
-            ..LastSubmit::of(&retry.start, retry.name)
+            ..LastSubmit::of(&retry.start, retry.master_name)
         }
         .write(retry.client)?;
         eprintln!(

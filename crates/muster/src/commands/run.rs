@@ -163,7 +163,7 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
     }
     let dependencies = planning.dependencies(&args.after, &master, &plan.start.master)?;
     plan.ensemble_mut().set_dependencies(dependencies)?;
-    let logged_outcomes = job_log.read(&plan.ensemble, planning.resumed())?;
+    let logged_outcomes = job_log.read(&plan.ensemble, planning.tasks_to_skip())?;
     let kept_tasks = planning.complete(&mut plan, &master, &args.after, &logged_outcomes)?;
     if planning.dry_run {
         report_kept(&kept_tasks, ExitCode::Success);
@@ -172,7 +172,7 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
     if plan.ensemble.task_count() == 0 {
         // The resume skips every task. Record the skipped tasks anyway, so that a later `--after
         // here` (the latest tasks from this directory) finds them.
-        if let Some(mut selection) = plan.kept_selection() {
+        if let Some(mut selection) = plan.skipped_tasks_as_submit() {
             master.with_client(async |client| {
                 client.numbering().await?;
                 selection.write(client)
@@ -214,7 +214,7 @@ async fn execute(
     kept_tasks: &KeptTasks,
 ) -> Result<ExitCode, CommandError> {
     let (clock, mut interrupt) = (Clock::start(), Interrupt::listen()?);
-    let log = job_log.open(args.planning.resumed())?;
+    let log = job_log.open(args.planning.tasks_to_skip())?;
     plan.find_undelivered_results();
     if let Some(halt) = args.halt_condition().filter(|_| !args.is_embedded()) {
         halt.add_to(&mut plan);
@@ -316,7 +316,7 @@ impl RunArgs {
             self.adapt_to_nodes(&mut spec.settings);
         }
         // These directories may contain placeholders, which are filled in for each task.
-        spec.filled_texts =
+        spec.result_paths =
             Vec::from_iter([&self.output_dir].into_iter().chain(&self.results).cloned());
         self.planning.override_options(&mut spec);
         Ok(spec)

@@ -8,7 +8,7 @@ use muster_deploy::cluster::daemon::Daemon;
 use muster_deploy::pool_link::connect;
 use muster_deploy::services::definition::{self, OtherHost, ServiceDefinition, ServiceLocation};
 use muster_deploy::services::own_catalog::{self, CATALOG_SERVICE};
-use muster_deploy::services::{self, Manager, converge};
+use muster_deploy::services::{self, Manager, ensure_running};
 use muster_frontend::records::dirs;
 use muster_frontend::records::site_keys::SiteKeys;
 use muster_node::catalog::addresses::same_host_address;
@@ -112,25 +112,25 @@ fn install(args: &InstallArgs, command_line: clap::Command) -> Result<ExitCode, 
         daemon.service_name().clone_into(&mut name);
     }
     // What restarts services on this host: systemd, cron or nothing.
-    let manager = Manager::find();
+    let supervisor = Manager::find();
     // Without systemd or cron, reject a new service, but allow changes to an existing service.
     // `muster up` installs services on such hosts too, and the user must be able to change their
     // options.
-    if manager == Manager::None && definition::open(&name, None).is_err() {
+    if supervisor == Manager::None && definition::open(&name, None).is_err() {
         return Err(NoManager.into());
     }
     let mut definition = ServiceDefinition::new(&name, &args.words)?;
     if let Some(daemon) = &daemon {
         // Use the daemon's separate state directory, if it has one.
-        definition = daemon.place(definition);
+        definition = daemon.with_state_dir(definition);
     }
-    let address = converge(manager, &definition)?;
-    let mut text = if manager == Manager::None {
+    let address = ensure_running(supervisor, &definition)?;
+    let mut text = if supervisor == Manager::None {
         format!(
             "{name} is running, but nothing restarts it on this host; its log is {}\n",
             definition.log().display()
         )
-    } else if manager == Manager::Cron {
+    } else if supervisor == Manager::Cron {
         let log = definition.log();
         format!(
             "{name} is running, and your crontab restarts it if it stops; its log is {}\n",
@@ -142,7 +142,7 @@ fn install(args: &InstallArgs, command_line: clap::Command) -> Result<ExitCode, 
             definition.log().display()
         )
     };
-    if manager == Manager::SystemdUntilLogout {
+    if supervisor == Manager::SystemdUntilLogout {
         text += "This host stops your services when you log out. To keep them: loginctl enable-linger\n";
     }
     match parsed.subcommand_name() {
@@ -154,9 +154,9 @@ fn install(args: &InstallArgs, command_line: clap::Command) -> Result<ExitCode, 
                 .any(|argument| argument.starts_with("--keys")) =>
         {
             // Make the new catalog the user's default, unless there already is one.
-            text += &describe_steps(own_catalog::adopt(manager, &address)?)
+            text += &describe_steps(own_catalog::adopt(supervisor, &address)?)
         }
-        Some(_) | None => warn_of_missing_link(&definition, &address),
+        Some(_) | None => warn_if_no_parent(&definition, &address),
     }
     print(&text)
 }
@@ -171,13 +171,13 @@ fn restart(name: &str) -> Result<ExitCode, CommandError> {
         site.select();
     }
     let mut launch = Manager::find().replace(&definition, &definition)?;
-    warn_of_missing_link(&definition, &launch.wait_until_ready()?);
+    warn_if_no_parent(&definition, &launch.wait_until_ready()?);
     print(&format!("{name} runs again\n"))
 }
 
 /// Warns if the service is a foreman without a parent. This is not an error, because a foreman may
 /// be installed before its master.
-fn warn_of_missing_link(definition: &ServiceDefinition, address: &str) {
+fn warn_if_no_parent(definition: &ServiceDefinition, address: &str) {
     let is_foreman = definition
         .words()
         .first()
@@ -207,7 +207,7 @@ fn warn_of_missing_link(definition: &ServiceDefinition, address: &str) {
             .iter()
             .all(|link| link.is_below)
         {
-            sleep(LINK_INTERVAL).await;
+            sleep(LINK_POLL_INTERVAL).await;
         }
         client.close().await;
         Some(())
@@ -253,7 +253,7 @@ fn service_name_for(parsed: &ArgMatches) -> Option<String> {
 
 fn remove(args: &RemoveArgs) -> Result<ExitCode, CommandError> {
     let definition = definition::open(&args.name, None)?;
-    if let (ServiceLocation::Elsewhere(host), false) = (definition.whereabouts()?, args.force) {
+    if let (ServiceLocation::Elsewhere(host), false) = (definition.location()?, args.force) {
         return Err(OtherHost {
             name: args.name.clone(),
             host,
@@ -275,7 +275,7 @@ fn list() -> Result<ExitCode, CommandError> {
     let mut table = TextTable::new([Left; 3]);
     table.row([&"service", &"state", &"command"]);
     for definition in definition::all(None)? {
-        let state = match definition.whereabouts()? {
+        let state = match definition.location()? {
             ServiceLocation::Process(pid) => format!("runs as process {pid}"),
             ServiceLocation::Stopped => "does not run".to_owned(),
             ServiceLocation::Elsewhere(host) => format!("belongs to {host}"),
@@ -319,4 +319,4 @@ impl Diagnostic for NotADaemon {
 
 /// How long a foreman may take to connect to a parent, including the fallback to TCP.
 const LINK_TIMEOUT: Duration = Duration::from_secs(5);
-const LINK_INTERVAL: Duration = Duration::from_millis(100);
+const LINK_POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -125,7 +125,9 @@ fn write_stop_order(site: &SiteArgs, order: Option<&StopOrder>) -> Result<(), Co
 
 fn rules(site: &SiteArgs) -> Result<ExitCode, CommandError> {
     let dir = site.dir()?;
-    let rules = RulesFile::read(&dir).map_err(NoSite::Rules)?.now(None);
+    let rules = RulesFile::read(&dir)
+        .map_err(NoSite::Rules)?
+        .current_rules(None);
     let path = rules_path(&dir);
     let text = match fs::read_to_string(&path) {
         Ok(text) => format!(

@@ -24,7 +24,7 @@ pub struct SitesArgs {
 #[derive(Default)]
 struct Site {
     foremen: Vec<Json>,
-    names: Vec<String>,
+    foreman_names: Vec<String>,
     workers: u64,
     cores: u64,
 }
@@ -45,7 +45,7 @@ pub fn sites(args: &SitesArgs) -> Result<ExitCode, CommandError> {
         site.workers += u64::from(registration.workers);
         // Foremen register thousandths of a core.
         site.cores += registration.cores / 1_000;
-        site.names.push(foreman.to_owned());
+        site.foreman_names.push(foreman.to_owned());
         let mut json = Map::new();
         json.insert("foreman".to_owned(), json!(foreman));
         json.extend(item_json(&entry.item.value));
@@ -69,7 +69,12 @@ pub fn sites(args: &SitesArgs) -> Result<ExitCode, CommandError> {
     let mut table = TextTable::new([Left, Right, Right, Left]);
     table.row([&"site", &"workers", &"cores", &"foremen"]);
     for (name, site) in &sites {
-        table.row([name, &site.workers, &site.cores, &site.names.join(" ")]);
+        table.row([
+            name,
+            &site.workers,
+            &site.cores,
+            &site.foreman_names.join(" "),
+        ]);
     }
     print(&table.to_string())
 }

@@ -77,7 +77,7 @@ pub fn status(args: &StatusArgs) -> Result<ExitCode, CommandError> {
         // The clock counts microseconds, and `live.add` takes milliseconds.
         let clock = Clock::start();
         loop {
-            live.add(
+            live.set_overview_and_status(
                 clock.now().0 / 1_000,
                 with_own_tunnels(client.status().await?),
             );
@@ -86,7 +86,7 @@ pub fn status(args: &StatusArgs) -> Result<ExitCode, CommandError> {
                 // hang.
                 tokio::select! {
                     added = add_reasons(client, &mut live) => added?,
-                    stalled = wait_for_stall(client) => live.add(clock.now().0 / 1_000, stalled?),
+                    stalled = wait_for_stall(client) => live.set_overview_and_status(clock.now().0 / 1_000, stalled?),
                 }
             }
             let text = if args.json {
@@ -165,11 +165,11 @@ async fn group_unretried(
     client: &Client,
     superseded_count: &mut u64,
 ) -> Result<Vec<(u64, TaskRecord)>, CommandError> {
-    let (mut groups, mut next) = (BTreeMap::new(), TaskId(1));
-    let mut records = RecordedTasks::open(client.numbering().await?.master).ok();
+    let (mut groups, mut next_task) = (BTreeMap::new(), TaskId(1));
+    let mut run_records = RecordedTasks::open(client.numbering().await?.master).ok();
     for _ in 0..FAILURE_PAGES_MAX {
         let page = client
-            .list_phase((next, TaskId(u64::MAX)), Phase::Failed)
+            .list_phase((next_task, TaskId(u64::MAX)), Phase::Failed)
             .await?;
         let page = page.unwrap_or_default();
         let Some(last) = page.last() else {
@@ -179,15 +179,15 @@ async fn group_unretried(
             });
             return Ok(groups);
         };
-        next = TaskId(last.task.0.saturating_add(1));
+        next_task = TaskId(last.task.0.saturating_add(1));
         // Consult this computer's run records, because the master does not know that `--resume` has
         // rerun a task.
         let failed = page
             .iter()
             .map(|record| (record.task, record.task))
             .collect();
-        let superseded = match &mut records {
-            Some(records) => Superseded::find(client, &failed, records)
+        let superseded = match &mut run_records {
+            Some(run_records) => Superseded::find(client, &failed, run_records)
                 .await
                 .unwrap_or_default(),
             None => Superseded::default(),

@@ -66,10 +66,10 @@ pub fn up(args: &UpArgs) -> Result<ExitCode, CommandError> {
     let site = has_site
         .then(|| SitePlan::new(name, SiteKind::OfProject, choice, &args.options))
         .transpose()?;
-    let manager = Manager::find_persistent();
-    prepare_catalog(name, manager)?;
-    print_steps(replace_host::finish(manager, name)?)?;
-    let started = Daemon::master(name)?.start(manager, &["master", "--project", name])?;
+    let service_manager = Manager::find_persistent();
+    prepare_catalog(name, service_manager)?;
+    print_steps(replace_host::finish(service_manager, name)?)?;
+    let started = Daemon::master(name)?.start(service_manager, &["master", "--project", name])?;
     print_steps([Step::Daemon(started.clone())])?;
     let location = primary::of_project(name);
     let event = format!(
@@ -86,12 +86,12 @@ pub fn up(args: &UpArgs) -> Result<ExitCode, CommandError> {
             .parse::<SocketAddr>()
             .ok()
             .map(same_host_address);
-        print_steps(site.apply(manager, Some(name), parent)?)?;
+        print_steps(site.apply(service_manager, Some(name), parent)?)?;
         primary::wait_for_site(&location, name)?;
     } else {
         note_missing_site(name)?;
     }
-    tunnel::start_all(manager)?;
+    tunnel::start_all(service_manager)?;
     let repairs = muster_deploy::remote_site::repair::repair_all(&location)?;
     let not_ready = Vec::from_iter(repairs.iter().filter_map(|step| {
         if let Step::SiteNotReady { site, .. } = step {
@@ -110,16 +110,16 @@ pub fn up(args: &UpArgs) -> Result<ExitCode, CommandError> {
 
 /// Starts the services of a site that `muster site add` has set up.
 fn up_without_master(site: &SitePlan) -> Result<ExitCode, CommandError> {
-    let manager = Manager::find_persistent();
+    let service_manager = Manager::find_persistent();
     for daemon in [Daemon::catalog()?].into_iter().chain(Daemon::standbys()?) {
-        print_steps(daemon.start_if_installed(manager)?)?;
+        print_steps(daemon.start_if_installed(service_manager)?)?;
     }
-    print_steps(site.apply(manager, None, None)?)
+    print_steps(site.apply(service_manager, None, None)?)
 }
 
 /// Starts this user's catalog replica, if a replica is installed. Creates a catalog when the user
 /// starts a second project, because sites can discover additional masters only through a catalog.
-fn prepare_catalog(name: &str, manager: Manager) -> Result<ExitCode, CommandError> {
+fn prepare_catalog(name: &str, service_manager: Manager) -> Result<ExitCode, CommandError> {
     let has_other_project = services::projects()?.iter().any(|other| other != name);
     if joined::catalog(None).is_none() {
         if joined::host(None).is_some() {
@@ -128,10 +128,10 @@ fn prepare_catalog(name: &str, manager: Manager) -> Result<ExitCode, CommandErro
                 primary::status(&primary::of_project(&project));
             }
         } else if has_other_project && !has_catalog_variable() {
-            return print_steps(start_catalog(manager)?);
+            return print_steps(start_catalog(service_manager)?);
         }
     }
-    print_steps(Daemon::catalog()?.start_if_installed(manager)?)
+    print_steps(Daemon::catalog()?.start_if_installed(service_manager)?)
 }
 
 fn has_catalog_variable() -> bool {

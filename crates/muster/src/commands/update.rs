@@ -72,12 +72,12 @@ pub struct UpdateArgs {
 /// Updates the selected tasks, and prints how many were selected.
 pub fn update(args: &UpdateArgs) -> Result<ExitCode, CommandError> {
     let master = args.master.with_runs();
-    let (mut request, text) = (args.request()?, args.selector.join(","));
-    let (name, tasks) = (master.name()?, TaskFilter::parse(&text, &master)?);
+    let (mut request, selector) = (args.request()?, args.selector.join(","));
+    let (name, tasks) = (master.name()?, TaskFilter::parse(&selector, &master)?);
     let count = master.with_client(async |client| {
-        check_not_reissued(&text, &name, &client.numbering().await?)?;
+        check_not_reissued(&selector, &name, &client.numbering().await?)?;
         request.ranges = tasks.ranges(client).await?;
-        if matches!(TaskSelector::parse(&text), Ok(TaskSelector::All)) {
+        if matches!(TaskSelector::parse(&selector), Ok(TaskSelector::All)) {
             request.ranges =
                 confirm_others(client, request.ranges, "Change those tasks too?").await?;
         }
@@ -90,7 +90,7 @@ pub fn update(args: &UpdateArgs) -> Result<ExitCode, CommandError> {
             .update(request)
             .await?
             .ok_or(EarlierMaster("update tasks"))?;
-        let mut unreached = BTreeSet::from_iter(updated.unreached);
+        let mut unreached_sites = BTreeSet::from_iter(updated.unreached);
         // Also check the status for sites that missed the update. The master takes seconds to
         // notice a dead link, and cannot see links between foremen.
         if updated.changed > 0
@@ -99,12 +99,12 @@ pub fn update(args: &UpdateArgs) -> Result<ExitCode, CommandError> {
             for note in status.notes.iter().filter_map(|note| note.typed()) {
                 if let NoteKind::NoAnswer { foreman } | NoteKind::LinkLost { foreman } = &note.kind
                 {
-                    unreached.insert(foreman.site.clone());
+                    unreached_sites.insert(foreman.site.clone());
                 }
             }
         }
         print_warnings(
-            unreached
+            unreached_sites
                 .iter()
                 .map(|site| Updated::describe_unreached(site)),
         );

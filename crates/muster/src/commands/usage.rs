@@ -74,7 +74,7 @@ enum Column {
 }
 
 #[derive(Debug, Default)]
-struct Sum {
+struct RowTotals {
     /// What the tasks consumed.
     used: Usage,
     /// Time allocated to batch jobs, whether or not tasks used it.
@@ -82,12 +82,15 @@ struct Sum {
 }
 
 /// The totals of each output row, keyed by the row's values in the `--by` columns.
-type Sums = BTreeMap<Vec<String>, Sum>;
+type TotalsByRow = BTreeMap<Vec<String>, RowTotals>;
 
 /// Prints the totals, ordered by descending core time.
 pub fn usage(args: &UsageArgs) -> Result<ExitCode, CommandError> {
     // A `Span` holds microseconds.
-    let (since_ms, mut sums) = (wall_ms().saturating_sub(args.since.0 / 1_000), Sums::new());
+    let (since_ms, mut totals) = (
+        wall_ms().saturating_sub(args.since.0 / 1_000),
+        TotalsByRow::new(),
+    );
     if args.all_sites || args.on.is_some() {
         for (account, usage) in args.fetch_from_masters(since_ms)? {
             let UsageAccount {
@@ -98,7 +101,7 @@ pub fn usage(args: &UsageArgs) -> Result<ExitCode, CommandError> {
                 ..
             } = account;
             args.add(
-                &mut sums,
+                &mut totals,
                 &SiteTask {
                     site,
                     project,
@@ -111,7 +114,7 @@ pub fn usage(args: &UsageArgs) -> Result<ExitCode, CommandError> {
             );
         }
     } else {
-        args.read_logs(since_ms, &mut sums)?;
+        args.read_logs(since_ms, &mut totals)?;
     }
     let names = args.by.iter().map(|column| column.name().to_owned());
     let numbers = [
@@ -126,7 +129,7 @@ pub fn usage(args: &UsageArgs) -> Result<ExitCode, CommandError> {
     .map(str::to_owned);
     // Omit the GPU and batch job columns if they are all zero, so that scripts see the same format
     // as in earlier releases.
-    let has_extras = sums
+    let has_extras = totals
         .values()
         .any(|sum| sum.used.gpu_time > Span::ZERO || sum.paid != Usage::default());
     // The first four numeric columns, up to "CPU hours", are always shown.
@@ -135,9 +138,9 @@ pub fn usage(args: &UsageArgs) -> Result<ExitCode, CommandError> {
         "Use of the sites",
         names.chain(numbers.into_iter().take(column_count)),
     );
-    let mut rows = Vec::from_iter(sums);
+    let mut rows = Vec::from_iter(totals);
     rows.sort_by_key(|(_, row)| std::cmp::Reverse(row.used.core_time));
-    for (key, Sum { used, paid }) in rows {
+    for (key, RowTotals { used, paid }) in rows {
         let hours = [
             used.core_time,
             used.cpu_time,
@@ -156,9 +159,14 @@ pub fn usage(args: &UsageArgs) -> Result<ExitCode, CommandError> {
 }
 
 impl UsageArgs {
-    fn add(&self, sums: &mut Sums, entry: &SiteTask, usage: Usage) {
-        let sum = sums
-            .entry(self.by.iter().map(|column| column.of(entry)).collect())
+    fn add(&self, totals: &mut TotalsByRow, entry: &SiteTask, usage: Usage) {
+        let sum = totals
+            .entry(
+                self.by
+                    .iter()
+                    .map(|column| column.value_in(entry))
+                    .collect(),
+            )
             .or_default();
         let part = if entry.paid.is_some() {
             &mut sum.paid
@@ -168,7 +176,7 @@ impl UsageArgs {
         *part = part.plus(usage);
     }
 
-    fn read_logs(&self, since_ms: u64, sums: &mut Sums) -> Result<(), CommandError> {
+    fn read_logs(&self, since_ms: u64, totals: &mut TotalsByRow) -> Result<(), CommandError> {
         for dir in self.dirs()? {
             for path in task_log_files(&dir).map_err(|source| FileError::new(&dir, source))? {
                 let to_file_error = |source| FileError::new(&path, source);
@@ -182,7 +190,7 @@ impl UsageArgs {
                             .into_owned();
                     }
                     if entry.ended_ms >= since_ms {
-                        self.add(sums, &entry, entry.paid.unwrap_or_else(|| entry.usage()));
+                        self.add(totals, &entry, entry.paid.unwrap_or_else(|| entry.usage()));
                     }
                 }
             }
@@ -277,7 +285,7 @@ impl Column {
         }
     }
 
-    fn of(self, entry: &SiteTask) -> String {
+    fn value_in(self, entry: &SiteTask) -> String {
         match self {
             Column::Site => entry.site.clone(),
             _ if entry.paid.is_some() => "(jobs)".to_owned(),

@@ -85,8 +85,8 @@ impl WaitArgs {
     fn people(&self, client: &Client) -> Result<People, ClientError> {
         if !self.everyone {
             Ok(People::Caller)
-        // `Role::User`, tested next, is the role of the federation's owner.
         } else if client.user().role == Role::User {
+            // `Role::User` is the role of the federation's owner.
             Ok(People::Everyone)
         } else {
             Err(ClientError::NotAllowed(client.user().clone()))
@@ -118,7 +118,7 @@ async fn discard(
     let issued = ranges.flat_map(|range| numbering.issued_in(range));
     let tasks: TaskSet = issued.map(|issued| issued.range()).collect();
     client.rely_on(&tasks);
-    let (states, is_exact) = match client.durable_states(&tasks).await? {
+    let (states, reports_delivery) = match client.durable_states(&tasks).await? {
         Some(states) => (states, true),
         None => (client.task_states(&tasks).await?, false),
     };
@@ -126,7 +126,7 @@ async fn discard(
     let mut discarded = TaskSet::default();
     for entry in states.iter().filter(|entry| people.include(entry)) {
         // If the master does not report which results are undelivered, mark every finished task.
-        if entry.is_undelivered || !is_exact && entry.state != KnownState::Open {
+        if entry.is_undelivered || !reports_delivery && entry.state != KnownState::Open {
             let mut ended: Vec<TaskId> = tasks_of(entry.range).collect();
             if people == People::Caller {
                 let others = client.find_unfiltered_tasks_of_others(&ended).await?;

@@ -56,25 +56,25 @@ pub fn web(args: &WebArgs) -> Result<ExitCode, CommandError> {
     runtime.block_on(LocalSet::new().run_until(async {
         let mut interrupt = Interrupt::listen()?;
         let to_bind_error = |source| FileError::new(args.listen.to_string(), source);
-        let (earlier_address, earlier_token) = previous_address_and_token()
+        let (previous_address, previous_token) = previous_address_and_token()
             .filter(|_| args.with_parent.is_none())
             .unzip();
-        let earlier_address = earlier_address
+        let previous_address = previous_address
             .filter(|address| args.listen.port() == 0 && address.ip() == args.listen.ip());
         // Try the previous address first, and fall back to `--listen`.
-        let candidates = Vec::from_iter(earlier_address.into_iter().chain([args.listen]));
+        let candidates = Vec::from_iter(previous_address.into_iter().chain([args.listen]));
         let listener = TcpListener::bind(&candidates[..])
             .await
             .map_err(to_bind_error)?;
         let address = listener.local_addr().map_err(to_bind_error)?;
         let name = project.as_deref().unwrap_or("federation");
-        let access = Access::new(name, address, args.token.clone().or(earlier_token))?;
-        let views = open_views(&master, project, replicas).await?;
+        let access = Access::new(name, address, args.token.clone().or(previous_token))?;
+        let projects = open_projects(&master, project, replicas).await?;
         print(&format!("{}\n", access.link()))?;
         if args.with_parent.is_none() {
             service_dir::announce(&access.link());
         }
-        let server = Server::new(views, access);
+        let server = Server::new(projects, access);
         tokio::select! {
             () = server.serve(listener) => {}
             () = interrupt.received() => {}
@@ -92,18 +92,18 @@ fn previous_address_and_token() -> Option<(SocketAddr, String)> {
 }
 
 /// Connects to the master of `project`, and prepares to ask the catalog at `replicas`.
-async fn open_views(
+async fn open_projects(
     master: &MasterAddressArgs,
     project: Option<String>,
     replicas: Option<Vec<String>>,
 ) -> Result<ServedProjects, CommandError> {
-    let mut home_project = None;
+    let mut selected_project = None;
     if let Some(name) = project {
         let client = master.connect(CONNECT_TIMEOUT).await?;
-        home_project = Some(ProjectFollower::new(name, master.location(), Some(client)));
+        selected_project = Some(ProjectFollower::new(name, master.location(), Some(client)));
     }
     let Some(replicas) = replicas else {
-        return Ok(ServedProjects::new(home_project, None));
+        return Ok(ServedProjects::new(selected_project, None));
     };
     let credentials = Arc::new(user_credentials(master.keys.clone())?);
     spawn_local(keep_renewed(Credentials::clone(&credentials)));
@@ -114,5 +114,8 @@ async fn open_views(
         ..master.location()
     };
     let catalog = CatalogFollower::new(replicas, credentials);
-    Ok(ServedProjects::new(home_project, Some((catalog, location))))
+    Ok(ServedProjects::new(
+        selected_project,
+        Some((catalog, location)),
+    ))
 }

@@ -194,7 +194,7 @@ pub fn worker(args: &WorkerArgs) -> Result<(), CommandError> {
     let executable = env::current_exe().map_err(DaemonError::System)?;
     let mut fork_server = Command::new(executable);
     fork_server.arg(FORK_SERVER);
-    let shape = args.shape(&grant, &gpus);
+    let shape = args.offered_resources(&grant, &gpus);
     let cores = shape.cores_milli.div_ceil(1_000);
     let pinning = if args.pin {
         Pinning::Always
@@ -223,13 +223,13 @@ pub fn worker(args: &WorkerArgs) -> Result<(), CommandError> {
             .map_or(0, |_| grant.cores_on_node().saturating_sub(cores)),
         gpus,
         clock,
-        ends: deadline,
+        exits_at: deadline,
         people: ServedPeople {
             served: args.served_people()?,
             banned: Vec::new(),
         },
         user_namespace: args.user_namespace,
-        overlay: args.overlay.when(),
+        overlay: args.overlay.to_overlay(),
         env_source: match (args.inherit_environment, args.clean_env) {
             (true, _) => EnvSource::Command,
             (false, true) => EnvSource::Clean,
@@ -259,7 +259,7 @@ impl WorkerArgs {
     }
 
     /// Returns the resources that the worker offers.
-    fn shape(&self, grant: &Grant, gpus: &Gpus) -> Resources {
+    fn offered_resources(&self, grant: &Grant, gpus: &Gpus) -> Resources {
         Resources {
             cores_milli: self
                 .cores

@@ -63,7 +63,7 @@ pub fn workers(args: &WorkersArgs) -> Result<ExitCode, CommandError> {
     } else if args.csv {
         tables::workers_csv(selected)
     } else {
-        escape_lines(&tables::workers(selected).columns_plain())
+        escape_lines(&tables::workers(selected).plain_without_caption())
     };
     let exit_code = print(&text)?;
     for note in unresponsive_notes {

@@ -37,9 +37,9 @@ pub fn dry_run(
         let inputs = template.value.inputs.iter().chain(task_inputs);
         let inputs: Vec<String> = inputs.map(|input| input.name.to_string()).collect();
         let mut text = shell_quote(&ensemble.shown_command_of(row));
-        let request = ensemble.request_words(row);
-        if !request.is_empty() {
-            text += &format!("  # {}", shell_quote(&request));
+        let resource_options = ensemble.request_words(row);
+        if !resource_options.is_empty() {
+            text += &format!("  # {}", shell_quote(&resource_options));
         }
         match files {
             Some((spec, output_dir)) => text += &describe_files(ensemble, row, spec, output_dir),

@@ -11,7 +11,7 @@ pub fn run_on_done(command: Option<&str>, exit: ExitCode) {
         return;
     };
     // `BASH_OR_SH` is a command line that runs its next argument in bash, or in sh if there is no
-    // bash. Its first element is the program, `/bin/sh`.
+    // bash. Its first element is the program, `sh`.
     let mut shell = Command::new("/bin/sh");
     shell
         .args(&BASH_OR_SH[1..])

@@ -239,7 +239,7 @@ fn totals(tally: &Tally, elapsed: Span) -> String {
         tally.total,
         usize::from(rate < 10.0)
     );
-    if done > 0 && done < tally.total && !tally.is_halted {
+    if done > 0 && done < tally.total && !tally.is_stalled {
         let seconds_left = (tally.total - done) as f64 / rate;
         text += &format!("  {} left", format_remaining(seconds_left));
     }

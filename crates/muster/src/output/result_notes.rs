@@ -58,7 +58,7 @@ pub fn describe_name_clashes(notes: &ResultNotes) -> Option<String> {
     Some(format!(
         "several tasks wrote {}, and this directory has only the first task's file. Kept elsewhere: \
          {}, such as {}. If these are results, add --output-dir 'run{{#}}'",
-        display_path(&first.wanted),
+        display_path(&first.requested_path),
         counted(count, "file"),
         display_path(&first.path)
     ))
@@ -126,7 +126,7 @@ pub fn describe_notes(notes: &ResultNotes) -> String {
 fn describe_renamed(result: &RenamedResult) -> String {
     let (task, intended_path, path) = (
         result.task.0,
-        display_path(&result.wanted),
+        display_path(&result.requested_path),
         display_path(&result.path),
     );
     let reason = match result.reason {
@@ -178,7 +178,7 @@ mod tests {
             lower_limits: [("w1".to_owned(), "open files".to_owned(), 256)].into(),
             renamed: vec![RenamedResult {
                 task: TaskId(2),
-                wanted: "./run.log".into(),
+                requested_path: "./run.log".into(),
                 path: "./run.log.t2".into(),
                 reason: RenameReason::SameName(TaskId(1)),
             }],

@@ -65,16 +65,16 @@ pub struct RunPrinter {
     pub notes: RunNotes,
     /// The tasks that the command waits for. If both a failed task and its retry are received, only
     /// the retry affects the exit status.
-    pub watched: TaskSet,
+    pub to_download: TaskSet,
     style: PrintStyle,
     format: StreamFormat,
     durability: Durability,
     /// The `--output` patterns that have matched nothing so far, per submit. The key is the
     /// submit's first task, or `None` for the tasks that this command submitted itself.
-    patterns: BTreeMap<Option<TaskId>, UnmatchedPatterns>,
+    unmatched_patterns: BTreeMap<Option<TaskId>, UnmatchedPatterns>,
     /// For example, if task 3 failed and this command also waits for its retry, task 9, then the
     /// first set holds 3 and the second holds 9.
-    superseded: [TaskSet; 2],
+    failed_and_retries: [TaskSet; 2],
     /// The description of this command's own submit.
     own_submit: Option<SubmitDescription>,
     /// Whether each one-time warning was printed. The first is about files that a task wrote but
@@ -99,9 +99,9 @@ impl RunPrinter {
             streams: Streams::in_completion_order(),
             progress: ProgressPrinter::silent(Clock::start()),
             notes: RunNotes::default(),
-            watched: TaskSet::default(),
-            patterns: BTreeMap::new(),
-            superseded: Default::default(),
+            to_download: TaskSet::default(),
+            unmatched_patterns: BTreeMap::new(),
+            failed_and_retries: Default::default(),
             own_submit: None,
             has_warned: [false; 2],
             has_error: false,
@@ -117,7 +117,7 @@ impl RunPrinter {
     pub fn expect(&mut self, plan: &RunPlan) {
         self.own_submit.clone_from(&plan.start.description);
         self.tally.total = plan.ensemble.task_count();
-        self.patterns.extend(
+        self.unmatched_patterns.extend(
             plan.start
                 .description
                 .iter()
@@ -140,7 +140,7 @@ impl RunPrinter {
     /// Prints the failures and warnings and, unless `is_quiet` is set, the notes about files.
     pub fn summarize(&self, report: &RunReport, is_quiet: bool) {
         let [failed, retries] = self
-            .superseded
+            .failed_and_retries
             .each_ref()
             .map(|tasks| Vec::from_iter(tasks.ranges()));
         let failures = match (self.style, self.format) {
@@ -162,7 +162,9 @@ impl RunPrinter {
                 describe_tasks(&retries)
             );
         }
-        self.patterns.values().for_each(UnmatchedPatterns::warn);
+        self.unmatched_patterns
+            .values()
+            .for_each(UnmatchedPatterns::warn);
         print_warnings(self.notes.warnings());
         print_warnings(describe_name_clashes(&report.notes));
         eprint!("{}", describe_renamed_results(&report.notes));
@@ -211,12 +213,12 @@ impl RunPrinter {
         // It is an error if the task's output files could not be saved.
         self.has_error |= !task.is_placed;
         // Do not count a failure if the command also waits for the task's retry.
-        let retry = task.listed.and_then(|record| record.retried_as);
+        let retry = task.master_record.and_then(|record| record.retried_as);
         if let Some(retry) =
-            retry.filter(|retry| !outcome.is_done() && self.watched.contains(*retry))
+            retry.filter(|retry| !outcome.is_done() && self.to_download.contains(*retry))
         {
-            self.superseded[0].insert(outcome.task);
-            self.superseded[1].insert(retry);
+            self.failed_and_retries[0].insert(outcome.task);
+            self.failed_and_retries[1].insert(retry);
             self.tally.reports.add(outcome, || task.command());
         } else if self.add_notes(task, &output) && self.style != PrintStyle::Exec {
             self.count(task, false);
@@ -264,7 +266,7 @@ impl RunPrinter {
             self.tally.reports.add(outcome, || task.command());
         }
         let awaits_others = self
-            .watched
+            .to_download
             .ranges()
             .any(|range| range != (outcome.task, outcome.task));
         // Announce the first failure at once, because the summary comes only after all tasks end.
@@ -286,15 +288,15 @@ impl RunPrinter {
         let outcome = task.outcome;
         if let Some(EnsembleTask {
             ensemble,
-            position: at,
+            position: row,
         }) = task.row.as_ref().filter(|_| !task.was_printed)
         {
-            self.patterns
+            self.unmatched_patterns
                 .entry(None)
                 .or_default()
-                .add_filled(outcome, output, |name| ensemble.fill_output(name, *at));
+                .add_filled(outcome, output, |name| ensemble.fill_output(name, *row));
         } else if let Some((first, submit)) = task.submit {
-            self.patterns
+            self.unmatched_patterns
                 .entry(Some(first))
                 .or_insert_with(|| UnmatchedPatterns::new(&submit.patterns))
                 .add(outcome, output);
@@ -389,7 +391,7 @@ impl RunObserver for RunPrinter {
             }
             // This row has nothing to print. Add empty output, so that `--keep-order` moves past
             // it.
-            RunEvent::Taken(row) => self
+            RunEvent::CollectedElsewhere(row) => self
                 .streams
                 .add(row, TaggedStreams::default())
                 .map_err(stdout_error)?,

@@ -20,7 +20,7 @@ pub struct Streams {
 #[derive(Debug)]
 enum Order {
     /// In the order in which tasks end.
-    Ended,
+    Completion,
     /// In row order, where a task's row is its position in the arguments.
     Submitted {
         /// The next row to print.
@@ -86,7 +86,7 @@ impl Streams {
     /// Prints in the order in which tasks end.
     pub fn in_completion_order() -> Streams {
         Streams {
-            order: Order::Ended,
+            order: Order::Completion,
             is_stdout_open: true,
         }
     }
@@ -154,12 +154,12 @@ impl Streams {
         else {
             return Ok(None);
         };
-        let due = match early.remove(next) {
+        let next_output = match early.remove(next) {
             Some(output) => Some(output),
             None => spilled.take(*next)?,
         };
-        *next += u64::from(due.is_some());
-        Ok(due)
+        *next += u64::from(next_output.is_some());
+        Ok(next_output)
     }
 
     fn print(&mut self, tagged: TaggedStreams) -> io::Result<()> {

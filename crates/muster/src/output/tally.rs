@@ -24,18 +24,18 @@ pub struct Tally {
     /// Reports for the failures that no separate warning explains.
     pub reports: FailureReports,
     /// The first thing, such as a file, that a failed task's error output reports as missing.
-    missing: Option<MissingPart>,
+    first_missing: Option<MissingPart>,
     sites: BTreeMap<String, SiteTally>,
     /// The number of lost attempts for each cause, such as eviction.
     losses: Vec<(String, u64)>,
     /// The project's running task count, and whether it may include other commands' tasks.
     pub running: (u64, bool),
     /// Whether the run is stalled, in which case no remaining time is shown.
-    pub is_halted: bool,
+    pub is_stalled: bool,
     /// Tasks that are not assigned to a worker.
     waiting: u64,
     /// Reasons why tasks are waiting. Only the first is shown.
-    notes: Vec<String>,
+    wait_reasons: Vec<String>,
 }
 
 /// Task counts for one site.
@@ -49,19 +49,19 @@ impl Tally {
     /// Creates a tally for `total` tasks.
     pub fn new(total: u64) -> Tally {
         Tally {
-            is_halted: false,
+            is_stalled: false,
             total,
             ok: 0,
             failed: 0,
             cancelled: 0,
             retried: 0,
             reports: FailureReports::default(),
-            missing: None,
+            first_missing: None,
             sites: BTreeMap::new(),
             losses: Vec::new(),
             running: (0, false),
             waiting: 0,
-            notes: Vec::new(),
+            wait_reasons: Vec::new(),
         }
     }
 
@@ -88,7 +88,10 @@ impl Tally {
         };
         if let OutcomeKind::Ran { ran, .. } = &outcome.kind {
             let stderr = String::from_utf8_lossy(&ran.stderr.tail);
-            self.missing = self.missing.take().or_else(|| MissingPart::find(&stderr));
+            self.first_missing = self
+                .first_missing
+                .take()
+                .or_else(|| MissingPart::find(&stderr));
         }
         self.reports.add(outcome, command);
     }
@@ -120,35 +123,36 @@ impl Tally {
             phases.open() > self.total.saturating_sub(self.done()),
         );
         self.waiting = status.tasks.waiting;
-        self.is_halted = !status.can_progress();
+        self.is_stalled = !status.can_progress();
         let notes = status
             .problems()
             .map(|problem| problem.note)
             .chain(&status.notes);
-        self.notes = notes.take(1).map(ToString::to_string).collect();
+        self.wait_reasons = notes.take(1).map(ToString::to_string).collect();
         if !status
             .links
             .iter()
             .any(|link| link.is_below && link.slots > 0)
         {
-            self.notes.push("no worker is connected yet".to_owned());
-            self.is_halted |= self.waiting > 0;
+            self.wait_reasons
+                .push("no worker is connected yet".to_owned());
+            self.is_stalled |= self.waiting > 0;
         }
         self.losses = status.losses;
     }
 
     /// Records why the first blocked task cannot run. The next status update clears the reason.
     pub fn set_blocked_reason(&mut self, reason: String) {
-        self.notes.insert(0, reason);
+        self.wait_reasons.insert(0, reason);
         // Count the run as stalled only if the project has no tasks from other commands, which
         // `running.1` indicates.
-        self.is_halted |= !self.running.1;
+        self.is_stalled |= !self.running.1;
     }
 
     /// Describes how many tasks are waiting and why. Returns `None` if no reason is known other
     /// than busy workers.
     pub fn waiting_note(&self) -> Option<String> {
-        let reason = self.notes.first()?;
+        let reason = self.wait_reasons.first()?;
         (self.waiting > 0).then(|| {
             format!(
                 " {} waiting: {}",
@@ -171,7 +175,7 @@ impl Tally {
     /// Returns the first thing, such as a file, that a failed task's error output reports as
     /// missing.
     pub fn missing(&self) -> Option<&MissingPart> {
-        self.missing.as_ref()
+        self.first_missing.as_ref()
     }
 
     /// Returns the summary in one line.

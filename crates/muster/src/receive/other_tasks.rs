@@ -26,13 +26,13 @@ pub async fn await_ends(
 ) -> Result<ExitCode, CommandError> {
     // The key is (whether the caller submitted the tasks, their final state).
     let mut ended: BTreeMap<(bool, KnownState), TaskSet> = BTreeMap::new();
-    let mut open = tasks.clone();
+    let mut unfinished = tasks.clone();
     let mut batch = tasks.clone();
     while !batch.is_empty() {
-        let mut still_open = TaskSet::default();
+        let mut still_unfinished = TaskSet::default();
         for entry in client.task_states(&batch).await? {
             if entry.state == KnownState::Open {
-                still_open.insert_range(entry.range);
+                still_unfinished.insert_range(entry.range);
             } else {
                 ended
                     .entry((entry.is_own, entry.state))
@@ -40,19 +40,19 @@ pub async fn await_ends(
                     .insert_range(entry.range);
             }
         }
-        if !still_open.is_empty() {
+        if !still_unfinished.is_empty() {
             sleep(POLL_INTERVAL).await;
         }
         // Tasks outside this batch were not polled, so they still count as unfinished.
-        still_open.extend(open.ranges().flat_map(|range| batch.absent_in(range)));
-        open = still_open;
+        still_unfinished.extend(unfinished.ranges().flat_map(|range| batch.absent_in(range)));
+        unfinished = still_unfinished;
         // Next, poll only the lowest-numbered unfinished tasks, to limit the size of the request.
-        let first = open.ranges().next().unwrap_or_default().0;
-        batch = open
+        let first = unfinished.ranges().next().unwrap_or_default().0;
+        batch = unfinished
             .present_in((first, TaskId(first.0 + TASKS_PER_POLL_MAX)))
             .collect();
     }
-    let mut exit = report_moved(client, tasks)?;
+    let mut exit = report_unsaved_outputs(client, tasks)?;
     for ((is_own, state), tasks) in ended {
         let (code, outcome) = match state {
             KnownState::Done if is_own => continue,
@@ -88,7 +88,7 @@ pub async fn await_ends(
 
 /// Reports outputs that an earlier Muster release kept in a fallback directory because their
 /// destination could not be written. Returns a failure code if there are any.
-fn report_moved(client: &Client, tasks: &TaskSet) -> Result<ExitCode, CommandError> {
+fn report_unsaved_outputs(client: &Client, tasks: &TaskSet) -> Result<ExitCode, CommandError> {
     let (index, mut exit) = (SubmittedTasks::read(client.master_id())?, ExitCode::Success);
     for (tasks, dir) in index
         .unplaced(client, tasks)

@@ -1,6 +1,6 @@
 //! Resolves the selector of `muster wait`, such as `1-100`, `@category` or `all`, into two sets.
 //!
-//! `awaited` determines the exit status, and `watched` says which results to download. For example,
+//! `must_succeed` determines the exit status, and `to_download` says which results to download. For example,
 //! another person's task normally affects the exit status, but its result is not downloaded. A task
 //! is *pending* while it is unfinished or its result is undelivered.
 
@@ -39,11 +39,11 @@ pub struct WaitSelection {
     pub(super) master: MasterId,
     pub(super) people: People,
     /// The tasks whose results are downloaded.
-    pub(super) watched: TaskSet,
+    pub(super) to_download: TaskSet,
     /// The highest task number in use when the selection was made.
     pub(super) last_known: TaskId,
     /// The tasks that must succeed, in addition to the tasks whose results are downloaded.
-    pub(super) awaited: TaskSet,
+    pub(super) must_succeed: TaskSet,
     /// The name of the master, if the selection is `all`.
     pub(super) master_name_if_all: Option<String>,
     /// Pending tasks whose category the master no longer knows. They may belong to the selected
@@ -58,8 +58,8 @@ impl WaitSelection {
     pub fn submitted(master: MasterId, ranges: Vec<TaskRange>) -> WaitSelection {
         WaitSelection {
             master,
-            awaited: ranges.iter().copied().collect(),
-            watched: ranges.into_iter().collect(),
+            must_succeed: ranges.iter().copied().collect(),
+            to_download: ranges.into_iter().collect(),
             ..WaitSelection::default()
         }
     }
@@ -84,30 +84,30 @@ impl WaitSelection {
             selection.lost = SubmitHistory::read(name, &numbering)?.lost_of_category(category);
             selection.add_category(client, category, people).await?;
         } else if filter.is_by_state() {
-            selection.awaited.extend(filter.ranges(client).await?);
+            selection.must_succeed.extend(filter.ranges(client).await?);
         } else {
-            selection.awaited = existing_tasks(text, name, &numbering)?;
+            selection.must_succeed = existing_tasks(text, name, &numbering)?;
         }
-        for (failed, retry) in retry_site_writes(client, &selection.awaited).await? {
-            selection.awaited.remove(failed);
-            selection.awaited.insert(retry);
+        for (failed, retry) in retry_site_writes(client, &selection.must_succeed).await? {
+            selection.must_succeed.remove(failed);
+            selection.must_succeed.insert(retry);
             selection.last_known = retry;
         }
         // If the master cannot report these states, `pending` is `None` and every selected result
         // is requested.
-        let states = client.durable_states(&selection.awaited).await?;
+        let states = client.durable_states(&selection.must_succeed).await?;
         let pending = states
             .as_deref()
             .map(|states| pending_tasks(states, people));
         if matches!(TaskSelector::parse(text), Ok(TaskSelector::All)) {
             note_results_of_others(client, &states.unwrap_or_default(), people);
-            selection.watched = pending.clone().unwrap_or(selection.awaited);
-            selection.awaited = pending.unwrap_or_default();
+            selection.to_download = pending.clone().unwrap_or(selection.must_succeed);
+            selection.must_succeed = pending.unwrap_or_default();
             selection.master_name_if_all = Some(name.to_owned());
         } else if client.user().role.may_submit() {
-            selection.watched = pending.unwrap_or_else(|| selection.awaited.clone());
+            selection.to_download = pending.unwrap_or_else(|| selection.must_succeed.clone());
         }
-        client.rely_on(&selection.awaited);
+        client.rely_on(&selection.must_succeed);
         Ok(selection)
     }
 
@@ -155,20 +155,20 @@ impl WaitSelection {
         name: &str,
         people: People,
     ) -> Result<(), CommandError> {
-        let mut partial = TaskSet::default();
+        let mut without_category = TaskSet::default();
         let add = |record: &TaskRecord| {
             if record.is_partial {
-                partial.insert(record.task);
+                without_category.insert(record.task);
             } else if record.category == name {
-                self.awaited.insert(record.task);
+                self.must_succeed.insert(record.task);
             }
             Ok(())
         };
         TaskFilter::of(vec![(TaskId(1), TaskId(u64::MAX))])
             .for_each(client, add)
             .await?;
-        self.uncategorized = pending_tasks(&client.task_states(&partial).await?, people);
-        if self.awaited.is_empty() && self.uncategorized.is_empty() && self.lost.is_empty() {
+        self.uncategorized = pending_tasks(&client.task_states(&without_category).await?, people);
+        if self.must_succeed.is_empty() && self.uncategorized.is_empty() && self.lost.is_empty() {
             let name = name.to_owned();
             return Err(BadSelector::NoCategory { name }.into());
         }

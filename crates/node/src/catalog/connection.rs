@@ -86,7 +86,7 @@ struct PendingDials {
     /// Each dial's result, with the replica's index in `ClientConnection::replicas`.
     results: mpsc::Receiver<(usize, Result<NewConnection, String>)>,
     /// The number of dials whose results have not been received.
-    count: usize,
+    in_flight: usize,
 }
 
 impl Default for PendingDials {
@@ -96,7 +96,7 @@ impl Default for PendingDials {
             tasks: Tasks::new(),
             sender,
             results,
-            count: 0,
+            in_flight: 0,
         }
     }
 }
@@ -133,7 +133,7 @@ pub(super) struct ClientConnection {
     connection_info: Arc<ConnectionInfo>,
     last_error: String,
     /// The wire version of the connection.
-    version: u16,
+    wire_version: u16,
 }
 
 struct SentRequest {
@@ -156,9 +156,9 @@ impl ClientConnection {
         credentials: Arc<Credentials>,
         clock: Clock,
         requests: mpsc::Receiver<PendingRequest>,
-        connection_info_ref: Arc<ConnectionInfo>,
+        info: Arc<ConnectionInfo>,
     ) -> ClientConnection {
-        let (known, route) = (
+        let (saved, route) = (
             KnownReplicas::of(&credentials, &replicas),
             SshRoute::of_credentials(&credentials),
         );
@@ -166,7 +166,7 @@ impl ClientConnection {
             route.prepend(Destination::Catalog, &mut replicas);
         }
         ClientConnection {
-            saved_replicas: known,
+            saved_replicas: saved,
             route,
             credentials,
             clock,
@@ -182,8 +182,8 @@ impl ClientConnection {
             dials: PendingDials::default(),
             dial_timeout: DIAL_TIMEOUT_MIN,
             leader_timeout: DIAL_TIMEOUT_MIN,
-            connection_info: connection_info_ref,
-            version: 0,
+            connection_info: info,
+            wire_version: 0,
             last_error: "no replica was tried yet".to_owned(),
         }
     }
@@ -217,7 +217,7 @@ impl ClientConnection {
                 None => {
                     self.dial_timeout = (self.dial_timeout * 2).min(DIAL_TIMEOUT_MAX);
                     self.fail_expired();
-                    self.add_other_members();
+                    self.add_discovered_replicas();
                 }
             }
             let delay = backoff.next_wait().min(PAUSE_MAX);
@@ -284,7 +284,7 @@ impl ClientConnection {
         for (replica, delay, address) in dials {
             let (sender, credentials) = (self.dials.sender.clone(), Arc::clone(&self.credentials));
             self.last_error = format!("no answer from {address}");
-            self.dials.count += 1;
+            self.dials.in_flight += 1;
             self.dials.tasks.spawn("catalog client dial", async move {
                 sleep(delay).await;
                 // Ignore the error, which means that another address answered first.
@@ -295,9 +295,9 @@ impl ClientConnection {
             });
         }
         let first = async {
-            while self.dials.count > 0 {
+            while self.dials.in_flight > 0 {
                 let (replica, connection) = self.dials.results.recv().await?;
-                self.dials.count -= 1;
+                self.dials.in_flight -= 1;
                 match connection {
                     Ok(connection) => {
                         self.last_replica = replica;
@@ -319,26 +319,26 @@ impl ClientConnection {
         mut send_stream: SendStream,
         mut frames: FrameReader,
     ) -> ConnectionClosed {
-        self.version = frames.version();
+        self.wire_version = frames.version();
         let round_trip = to_span(link.statistics().rtt);
         self.connection_info.round_trip.send_replace(round_trip);
-        let mut bytes = Vec::new();
+        let mut write_buffer = Vec::new();
         let mut tick = Box::pin(sleep_until(next_slow_tick()));
-        self.request_members(&mut bytes);
+        self.request_members(&mut write_buffer);
         for request in std::mem::take(&mut self.unsent) {
-            self.send_request(request, &mut bytes);
+            self.send_request(request, &mut write_buffer);
         }
         loop {
-            if send_stream.write_all(&bytes).await.is_err() {
+            if send_stream.write_all(&write_buffer).await.is_err() {
                 return ConnectionClosed::ConnectionLost;
             }
-            bytes.clear();
+            write_buffer.clear();
             tokio::select! {
                 request = self.requests.recv() => match request {
                     Some(request) => {
-                        self.send_request(request, &mut bytes);
-                        while bytes.len() < BURST_BYTES && let Ok(more) = self.requests.try_recv() {
-                            self.send_request(more, &mut bytes);
+                        self.send_request(request, &mut write_buffer);
+                        while write_buffer.len() < BURST_BYTES && let Ok(more) = self.requests.try_recv() {
+                            self.send_request(more, &mut write_buffer);
                         }
                     }
                     None => return ConnectionClosed::ClientClosed,
@@ -357,11 +357,11 @@ impl ClientConnection {
                 },
                 () = &mut tick => {
                     tick.set(sleep_until(next_slow_tick()));
-                    self.cancel_abandoned(&mut bytes);
-                    self.request_members(&mut bytes);
+                    self.cancel_abandoned(&mut write_buffer);
+                    self.request_members(&mut write_buffer);
                 }
                 () = sleep(self.clock.until(self.next_timeout + TIMEOUT_SLACK)), if !self.sent.is_empty() => {
-                    if self.has_timed_out(&mut bytes) {
+                    if self.has_timed_out(&mut write_buffer) {
                         self.last_error = "a replica does not answer".to_owned();
                         return ConnectionClosed::ConnectionLost;
                     }
@@ -385,7 +385,7 @@ impl ClientConnection {
     }
 
     /// Requests the member list if this client tracks it.
-    fn request_members(&self, bytes: &mut Vec<u8>) {
+    fn request_members(&self, write_buffer: &mut Vec<u8>) {
         let is_daemon = matches!(self.credentials.peer().role, Role::Master | Role::Foreman);
         if is_daemon
             || self.saved_replicas.is_some()
@@ -405,7 +405,7 @@ impl ClientConnection {
                 timeout: MEMBERS_TIMEOUT,
                 operation,
             })
-            .encode(bytes);
+            .encode(write_buffer);
         }
     }
 
@@ -426,22 +426,21 @@ impl ClientConnection {
             }
         });
         let members = Vec::from_iter(addresses);
-        let known = self
+        let saved = self
             .saved_replicas
             .as_ref()
-            .map(|known| known.update(members.iter().cloned()));
+            .map(|saved| saved.update(members.iter().cloned()));
         (self.connection_info.members)
             .send_if_modified(|current| std::mem::replace(current, members.clone()) != members);
         seen_members::record(self.credentials.federation(), &self.replicas, &members);
-        self.add_replicas(known.unwrap_or(members));
+        self.add_replicas(saved.unwrap_or(members));
     }
 
     /// Adds the replicas that other clients in this process or on this host have discovered.
-    fn add_other_members(&mut self) {
-        let remembered = self.saved_replicas.iter().flat_map(KnownReplicas::list);
-        let connection_info_ref =
-            seen_members::lookup(self.credentials.federation(), &self.replicas);
-        self.add_replicas(connection_info_ref.into_iter().chain(remembered).collect());
+    fn add_discovered_replicas(&mut self) {
+        let saved = self.saved_replicas.iter().flat_map(KnownReplicas::list);
+        let discovered = seen_members::lookup(self.credentials.federation(), &self.replicas);
+        self.add_replicas(discovered.into_iter().chain(saved).collect());
     }
 
     fn add_replicas(&mut self, addresses: Vec<String>) {
@@ -454,14 +453,14 @@ impl ClientConnection {
         }
     }
 
-    /// Encodes a request into the write buffer `bytes`, and records the request as sent.
-    fn send_request(&mut self, request: PendingRequest, bytes: &mut Vec<u8>) {
+    /// Encodes a request into the write buffer `write_buffer`, and records the request as sent.
+    fn send_request(&mut self, request: PendingRequest, write_buffer: &mut Vec<u8>) {
         let PendingRequest {
             operation,
             deadline,
             reply,
         } = request;
-        if self.version <= LAST_VERSION && needs_upgrade(&operation) {
+        if self.wire_version <= LAST_VERSION && needs_upgrade(&operation) {
             // The replica uses the old wire version 8 (`LAST_VERSION`), and would close the
             // connection on receiving this operation. Refuse the operation locally instead.
             let refused = CommandReply::Refused(Refusal::NeedsUpgrade);
@@ -477,7 +476,7 @@ impl ClientConnection {
             timeout,
             operation,
         })
-        .encode(bytes);
+        .encode(write_buffer);
         self.next_timeout = if self.sent.is_empty() {
             deadline
         } else {
@@ -488,8 +487,8 @@ impl ClientConnection {
 
     /// Delivers a response to its caller. Returns `false` if the client should switch replicas
     /// because the current replica is not the leader or has no quorum.
-    fn handle_response(&mut self, request: u64, mut response: Response) -> bool {
-        if request == MEMBERS_REQUEST {
+    fn handle_response(&mut self, request_id: u64, mut response: Response) -> bool {
+        if request_id == MEMBERS_REQUEST {
             self.learn_members(response);
             return true;
         }
@@ -516,7 +515,7 @@ impl ClientConnection {
             | Response::Status(_)
             | Response::MembershipChanged => false,
         };
-        if let Some(pending) = self.sent.remove(&request) {
+        if let Some(pending) = self.sent.remove(&request_id) {
             // Ignore the error, because the caller may have stopped waiting.
             pending.reply.send(Ok(response)).ok();
         }
@@ -524,25 +523,26 @@ impl ClientConnection {
     }
 
     /// Cancels the requests whose callers are gone.
-    fn cancel_abandoned(&mut self, bytes: &mut Vec<u8>) {
+    fn cancel_abandoned(&mut self, write_buffer: &mut Vec<u8>) {
         let abandoned = self
             .sent
             .iter()
             .filter(|(_, pending)| pending.reply.is_closed());
         for request in abandoned.map(|(request, _)| *request).collect::<Vec<_>>() {
             self.sent.remove(&request);
-            Frame::from(CatalogCancel { id: request }).encode(bytes);
+            Frame::from(CatalogCancel { id: request }).encode(write_buffer);
         }
     }
 
     /// Returns whether a request has timed out, and sets the time of the next check.
-    fn has_timed_out(&mut self, bytes: &mut Vec<u8>) -> bool {
-        self.cancel_abandoned(bytes);
-        let Some(first) = self.sent.values().map(|pending| pending.deadline).min() else {
+    fn has_timed_out(&mut self, write_buffer: &mut Vec<u8>) -> bool {
+        self.cancel_abandoned(write_buffer);
+        let Some(earliest_deadline) = self.sent.values().map(|pending| pending.deadline).min()
+        else {
             return false;
         };
-        self.next_timeout = first;
-        first <= self.clock.now()
+        self.next_timeout = earliest_deadline;
+        earliest_deadline <= self.clock.now()
     }
 
     /// Fails the requests that were sent on a lost connection.
@@ -608,8 +608,8 @@ fn needs_upgrade(operation: &CatalogOperation) -> bool {
 }
 
 /// Returns the extra time that each attempt gets for network latency: one and a half round trips.
-pub(super) fn latency_allowance(connection_info_ref: &ConnectionInfo) -> Span {
-    let round_trip = (*connection_info_ref.round_trip.borrow()).min(ROUND_TRIP_MAX);
+pub(super) fn latency_allowance(info: &ConnectionInfo) -> Span {
+    let round_trip = (*info.round_trip.borrow()).min(ROUND_TRIP_MAX);
     Span(round_trip.0 * 3 / 2)
 }
 

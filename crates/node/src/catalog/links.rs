@@ -78,7 +78,7 @@ pub(super) enum CatalogLinkEvent {
 pub(super) struct ReplicaLink {
     pub(super) node: NodeId,
     pub(super) link: Link,
-    number: ReplicaLinkId,
+    link_id: ReplicaLinkId,
     outbox: Arc<LinkOutbox>,
     /// Whether this replica dialled the link.
     is_outgoing: bool,
@@ -116,7 +116,7 @@ pub(super) struct ReplicaLinks {
 #[derive(Debug)]
 struct ActiveLink {
     link: ReplicaLink,
-    since: Time,
+    connected_at: Time,
 }
 
 /// Retry state for dialling a replica that is not connected.
@@ -199,7 +199,7 @@ impl ReplicaLinks {
         if let Some(existing) = existing
             && is_preferred(&existing.link)
             && !is_preferred(&new_link)
-            && now.since(existing.since) < SIMULTANEOUS_DIAL_WINDOW
+            && now.since(existing.connected_at) < SIMULTANEOUS_DIAL_WINDOW
         {
             new_link.link.close(CloseCode::Superseded);
             return InsertResult::Rejected;
@@ -209,7 +209,7 @@ impl ReplicaLinks {
             node,
             ActiveLink {
                 link: new_link,
-                since,
+                connected_at: since,
             },
         ) {
             Some(existing) => {
@@ -235,7 +235,7 @@ impl ReplicaLinks {
     /// Returns whether this is the current link to a replica.
     pub(super) fn is_current(&self, node: NodeId, link: ReplicaLinkId) -> bool {
         let active = self.links.get(&node);
-        active.is_some_and(|active| active.link.number == link)
+        active.is_some_and(|active| active.link.link_id == link)
     }
 
     /// Removes a link. Returns `false` if it was not the current link to `node`.
@@ -384,9 +384,9 @@ impl LinkContext {
         link: Link,
         send_stream: SendStream,
         mut frames: FrameReader,
-        is_dialled: bool,
+        is_outgoing: bool,
     ) {
-        let number = ReplicaLinkId(next_link_number());
+        let link_id = ReplicaLinkId(next_link_number());
         let outbox = Arc::new(LinkOutbox::new(frames.version()));
         let mut tasks = Tasks::new();
         let (writer, writer_link) = (Arc::clone(&outbox), link.clone());
@@ -396,9 +396,9 @@ impl LinkContext {
         let new_link = ReplicaLink {
             node,
             link: link.clone(),
-            number,
+            link_id,
             outbox,
-            is_outgoing: is_dialled,
+            is_outgoing,
         };
         if self
             .events
@@ -415,7 +415,7 @@ impl LinkContext {
             let message = raft_frame.message;
             let event = CatalogLinkEvent::RaftMessage {
                 node,
-                link: number,
+                link: link_id,
                 message,
             };
             if self.events.send(event).await.is_err() {
@@ -423,7 +423,10 @@ impl LinkContext {
             }
         }
         link.close(CloseCode::Done);
-        let lost_event = CatalogLinkEvent::ReplicaLinkLost { node, link: number };
+        let lost_event = CatalogLinkEvent::ReplicaLinkLost {
+            node,
+            link: link_id,
+        };
         self.events.send(lost_event).await.ok();
     }
 

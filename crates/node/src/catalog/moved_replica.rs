@@ -19,9 +19,9 @@ use super::{CatalogClient, CatalogError};
 pub(crate) struct ReplicaAddresses {
     pub node: NodeId,
     /// The listening address.
-    pub local: SocketAddr,
+    pub listen_address: SocketAddr,
     /// The addresses given with `--advertise`.
-    pub given: Vec<String>,
+    pub advertised: Vec<String>,
 }
 
 /// Runs as a background task of a replica. Registers the replica's addresses again whenever the
@@ -30,7 +30,7 @@ pub(crate) async fn keep_addresses_current(
     replica: ReplicaAddresses,
     credentials: Arc<Credentials>,
 ) {
-    let local_addresses = vec![same_host_address(replica.local).to_string()];
+    let local_addresses = vec![same_host_address(replica.listen_address).to_string()];
     let client = CatalogClient::of_replica(local_addresses, Arc::clone(&credentials));
     let mut logged_error = None;
     loop {
@@ -99,11 +99,11 @@ async fn new_addresses(
     this_member: &Member,
     others: &[Member],
 ) -> Option<Vec<String>> {
-    if !replica.given.is_empty() {
-        return (this_member.addresses != replica.given).then(|| replica.given.clone());
+    if !replica.advertised.is_empty() {
+        return (this_member.addresses != replica.advertised).then(|| replica.advertised.clone());
     }
     let is_still_valid = |text: &String| match text.parse::<SocketAddr>() {
-        Ok(address) => is_own_address(address, replica.local.port()),
+        Ok(address) => is_own_address(address, replica.listen_address.port()),
         Err(_) => true,
     };
     if this_member.addresses.iter().all(is_still_valid) {
@@ -114,9 +114,9 @@ async fn new_addresses(
             .iter()
             .flat_map(|member| member.addresses.first().cloned()),
     );
-    let mut addresses = advertised_addresses(replica.local, &resolve(&remotes).await);
+    let mut addresses = advertised_addresses(replica.listen_address, &resolve(&remotes).await);
     // Keep the registered addresses while the host has no network.
-    let is_offline = replica.local.ip().is_unspecified()
+    let is_offline = replica.listen_address.ip().is_unspecified()
         && addresses
             .iter()
             .all(|address| super::addresses::is_loopback(address));

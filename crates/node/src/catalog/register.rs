@@ -28,7 +28,7 @@ pub struct Claim {
     pub waits_for_name: bool,
     /// The catalog's refusal is sent here when a newer process or another project takes over the
     /// name.
-    pub lost: mpsc::Sender<Refusal>,
+    pub on_name_lost: mpsc::Sender<Refusal>,
 }
 
 impl Claim {
@@ -75,7 +75,7 @@ pub async fn keep_registered(
         is_registered: false,
         published: None,
         epoch: None,
-        unsupported_claims: 0,
+        rejected_claim_count: 0,
     };
     let mut logged_error = None;
     loop {
@@ -104,7 +104,7 @@ pub async fn keep_registered(
                 logged_error = None;
                 // Retry a rejected claim quickly, because a new catalog enables claims one second
                 // after its first project registers.
-                if (1..=FAST_CLAIM_RETRIES).contains(&registration.unsupported_claims) {
+                if (1..=FAST_CLAIM_RETRIES).contains(&registration.rejected_claim_count) {
                     CLAIM_RETRY_DELAY
                 } else {
                     RENEW_INTERVAL
@@ -162,7 +162,7 @@ struct Registration {
     /// registration; `None` until then.
     epoch: Option<Epoch>,
     /// Consecutive claims rejected because the catalog does not support claims yet.
-    unsupported_claims: u32,
+    rejected_claim_count: u32,
 }
 
 impl Registration {
@@ -181,7 +181,7 @@ impl Registration {
             && let Err(CatalogError::Refused(refusal @ (Refusal::Outdated | Refusal::OwnedByOther))) =
                 result
         {
-            claim.lost.try_send(refusal).ok();
+            claim.on_name_lost.try_send(refusal).ok();
         }
         self.published = result.is_ok().then_some(value);
         if let Some(claim) = self.claim.as_mut().filter(|_| result.is_ok()) {
@@ -211,10 +211,10 @@ impl Registration {
                 .await
             {
                 Err(CatalogError::Refused(Refusal::NeedsUpgrade)) => {
-                    self.unsupported_claims = self.unsupported_claims.saturating_add(1)
+                    self.rejected_claim_count = self.rejected_claim_count.saturating_add(1)
                 }
                 result => {
-                    self.unsupported_claims = 0;
+                    self.rejected_claim_count = 0;
                     return result.map(drop);
                 }
             }

@@ -88,7 +88,7 @@ struct Replica {
     awaiting_durability: PendingEffects<(NodeId, Message)>,
     replica_links: ReplicaLinks,
     clients: BTreeMap<ClientId, ClientState>,
-    requesters: BTreeMap<RequestId, Requester>,
+    reply_targets: BTreeMap<RequestId, ReplyTarget>,
     next_request: u64,
     /// Clients that got responses in this turn.
     clients_to_flush: BTreeSet<ClientId>,
@@ -98,7 +98,7 @@ struct Replica {
     /// When round-trip times were last reported to the state machine.
     measured_at: Time,
     wants_compaction: bool,
-    halt: Option<HaltReason>,
+    halt_reason: Option<HaltReason>,
     is_stopping: bool,
     tasks: Tasks,
 }
@@ -112,7 +112,7 @@ struct ClientState {
 }
 
 /// Where to send the response to a request.
-enum Requester {
+enum ReplyTarget {
     /// A connected client, and that client's own number for the request.
     Client(ClientId, u64),
     Local(oneshot::Sender<Response>),
@@ -150,7 +150,7 @@ impl Replica {
             awaiting_durability: PendingEffects::default(),
             replica_links: ReplicaLinks::new(context),
             clients: BTreeMap::new(),
-            requesters: BTreeMap::new(),
+            reply_targets: BTreeMap::new(),
             next_request: 1,
             clients_to_flush: BTreeSet::new(),
             link_events: receiver,
@@ -158,7 +158,7 @@ impl Replica {
             stop: resources.stop,
             measured_at: Time(0),
             wants_compaction: false,
-            halt: None,
+            halt_reason: None,
             is_stopping: false,
             tasks,
         })
@@ -166,7 +166,7 @@ impl Replica {
 
     async fn run(mut self) -> Result<Option<HaltReason>, DriverError> {
         self.end_turn()?;
-        while self.halt.is_none() && !self.is_stopping {
+        while self.halt_reason.is_none() && !self.is_stopping {
             let wake = self.next_wake().await?;
             self.handle_wake(wake);
             self.handle_queued();
@@ -174,7 +174,7 @@ impl Replica {
             self.compact().await?;
         }
         self.shut_down().await;
-        Ok(self.halt)
+        Ok(self.halt_reason)
     }
 
     /// Waits for the next input; every branch is cancel safe.
@@ -205,7 +205,7 @@ impl Replica {
             ReplicaWake::Link(event) => self.handle_link_event(*event),
             ReplicaWake::LocalRequest(local) => {
                 let peer = self.peer.clone();
-                let reply_to = Requester::Local(local.response);
+                let reply_to = ReplyTarget::Local(local.response);
                 self.start_request(reply_to, peer, local.timeout, local.operation);
             }
             ReplicaWake::Journal => self.handle_journal_progress(),
@@ -278,7 +278,7 @@ impl Replica {
                 self.replica_links.close_link(node, CloseCode::WrongRole)
             }
             ReplicaOutput::RewriteJournal => self.wants_compaction = true,
-            ReplicaOutput::Halt(reason) => self.halt = Some(reason),
+            ReplicaOutput::Halt(reason) => self.halt_reason = Some(reason),
         }
     }
 
@@ -419,7 +419,7 @@ impl Replica {
         }
         let peer = client.peer.clone();
         self.start_request(
-            Requester::Client(id, request.id),
+            ReplyTarget::Client(id, request.id),
             peer,
             request.timeout,
             request.operation,
@@ -428,19 +428,19 @@ impl Replica {
 
     fn start_request(
         &mut self,
-        reply_to: Requester,
+        reply_to: ReplyTarget,
         requester: Peer,
         timeout: Span,
         operation: CatalogOperation,
     ) {
         let request = RequestId(self.next_request);
         self.next_request += 1;
-        if let Requester::Client(id, number) = &reply_to
+        if let ReplyTarget::Client(id, number) = &reply_to
             && let Some(client) = self.clients.get_mut(id)
         {
             client.requests.insert(*number, request);
         }
-        self.requesters.insert(request, reply_to);
+        self.reply_targets.insert(request, reply_to);
         let needs_quorum = !matches!(operation, CatalogOperation::Query(_, Freshness::Stale));
         if needs_quorum && self.is_paused_by_disk_stall() {
             return self.respond(request, Response::Error(RequestError::NoQuorum));
@@ -455,21 +455,21 @@ impl Replica {
 
     fn cancel_request(&mut self, request: Option<RequestId>) {
         if let Some(request) = request {
-            self.requesters.remove(&request);
+            self.reply_targets.remove(&request);
             self.handle_input(ReplicaInput::CancelRequest { request });
         }
     }
 
     fn respond(&mut self, request: RequestId, response: Response) {
-        match self.requesters.remove(&request) {
-            Some(Requester::Client(id, number)) => {
+        match self.reply_targets.remove(&request) {
+            Some(ReplyTarget::Client(id, number)) => {
                 if let Some(client) = self.clients.get_mut(&id) {
                     client.requests.remove(&number);
                 }
                 self.send_response(id, number, response);
             }
             // Ignore the error, because the caller may have stopped waiting.
-            Some(Requester::Local(reply_to)) => drop(reply_to.send(response)),
+            Some(ReplyTarget::Local(reply_to)) => drop(reply_to.send(response)),
             None => {}
         }
     }

@@ -39,7 +39,7 @@ pub struct CatalogOptions {
     /// The replica addresses that clients are configured with. A replica without data first checks
     /// whether a catalog exists there. If so, the replica joins, because it may be a former member
     /// that has lost its disk.
-    pub known: Vec<String>,
+    pub configured_replicas: Vec<String>,
     /// The addresses to advertise. If empty, they are detected automatically.
     pub advertise: Vec<String>,
     /// The address of the HTTP gateway, if there is one.
@@ -81,9 +81,8 @@ pub fn run_catalog(options: &CatalogOptions) -> Result<(), DaemonError> {
         let is_new = events.is_empty();
         let join = find_catalog_to_join(options, is_new, address.port(), &credentials).await?;
         let role = if join.is_empty() && !options.waits_to_be_added {
-            InitialRole::Founder {
-                addresses: addresses.clone(),
-            }
+            let addresses = addresses.clone();
+            InitialRole::Founder { addresses }
         } else {
             InitialRole::Joiner
         };
@@ -94,8 +93,8 @@ pub fn run_catalog(options: &CatalogOptions) -> Result<(), DaemonError> {
         let mut tasks = start_maintenance_tasks(options, &credentials, address).await;
         let replica_addresses = ReplicaAddresses {
             node: catalog.id(),
-            local: address,
-            given: options.advertise.clone(),
+            listen_address: address,
+            advertised: options.advertise.clone(),
         };
         let address_updater = keep_addresses_current(replica_addresses, Arc::clone(&credentials));
         tasks.spawn("addresses", address_updater);
@@ -144,7 +143,7 @@ async fn start_maintenance_tasks(
 ) -> Tasks {
     let mut tasks = Tasks::new();
     tasks.spawn("certificate", keep_renewed((**credentials).clone()));
-    for other in resolve(&[&options.join[..], &options.known].concat()).await {
+    for other in resolve(&[&options.join[..], &options.configured_replicas].concat()).await {
         if !is_own_address(other, address.port()) {
             credentials.add_parent(other);
         }
@@ -182,7 +181,7 @@ async fn find_catalog_to_join(
         return Ok(options.join.clone());
     }
     let mut others = Vec::new();
-    for text in &options.known {
+    for text in &options.configured_replicas {
         let resolved = resolve(std::slice::from_ref(text)).await;
         if !resolved
             .iter()

@@ -20,7 +20,7 @@ pub(super) struct OpenedState<E> {
     pub journal: (Box<dyn JournalBackend>, Lsn),
     /// The number of the record just before `events`. Compaction has replaced all records up to
     /// this one.
-    pub compacted: Lsn,
+    pub last_compacted: Lsn,
     /// The journal's decoded records, oldest first.
     pub events: Vec<E>,
     /// Detects when another process takes over the journal's lock.
@@ -49,7 +49,7 @@ pub(super) fn open_state<S: RecordedState>(
         next,
         events,
     } = open_journal::<S::Record>(dir)?;
-    let compacted = Lsn(next.0 - 1 - events.len() as u64);
+    let last_compacted = Lsn(next.0 - 1 - events.len() as u64);
     let lock = journal.lock_watch();
     let journal: Box<dyn JournalBackend> = match history {
         JournalHistory::Compacted => Box::new(CompactingJournal::<S>::new(journal, None)),
@@ -60,7 +60,7 @@ pub(super) fn open_state<S: RecordedState>(
     };
     Ok(OpenedState {
         journal: (journal, next),
-        compacted,
+        last_compacted,
         events,
         lock,
     })
@@ -72,7 +72,7 @@ pub(super) fn open_state<S: RecordedState>(
 pub(super) struct CompactingJournal<S> {
     journal: Journal,
     /// Journal size in bytes at which the next compaction starts.
-    compact_at: u64,
+    compact_at_bytes: u64,
     compaction_thread: Option<JoinHandle<Result<CompactedRecords, JournalError>>>,
     /// A file that is synced before records are dropped.
     history_file: Option<PathBuf>,
@@ -83,7 +83,7 @@ impl<S: RecordedState> CompactingJournal<S> {
     pub(super) fn new(journal: Journal, history_file: Option<PathBuf>) -> Self {
         Self {
             journal,
-            compact_at: COMPACTION_THRESHOLD_BYTES,
+            compact_at_bytes: COMPACTION_THRESHOLD_BYTES,
             compaction_thread: None,
             history_file,
             state: PhantomData,
@@ -100,7 +100,7 @@ impl<S: RecordedState> CompactingJournal<S> {
         if let Some(thread) = self.compaction_thread.take() {
             self.finish_compaction(thread);
         }
-        self.compact_at = COMPACTION_THRESHOLD_BYTES;
+        self.compact_at_bytes = COMPACTION_THRESHOLD_BYTES;
         self.journal.replace(records, last)
     }
 
@@ -131,7 +131,7 @@ impl<S: RecordedState> CompactingJournal<S> {
         match self.journal.finish_compaction(compacted) {
             Ok(()) => {
                 let after = self.journal.live_bytes();
-                self.compact_at = COMPACTION_THRESHOLD_BYTES.max(2 * after);
+                self.compact_at_bytes = COMPACTION_THRESHOLD_BYTES.max(2 * after);
                 tracing::debug!(before, after, "the journal is compacted");
             }
             Err(error) => self.postpone_compaction(&error),
@@ -139,7 +139,7 @@ impl<S: RecordedState> CompactingJournal<S> {
     }
 
     fn postpone_compaction(&mut self, error: &JournalError) {
-        self.compact_at = self.journal.live_bytes() + COMPACTION_THRESHOLD_BYTES;
+        self.compact_at_bytes = self.journal.live_bytes() + COMPACTION_THRESHOLD_BYTES;
         tracing::warn!(%error, "cannot compact the journal; continuing with the uncompacted journal");
     }
 }
@@ -169,7 +169,7 @@ impl<S: RecordedState> JournalBackend for CompactingJournal<S> {
         {
             self.finish_compaction(thread);
         }
-        if self.compaction_thread.is_none() && self.journal.live_bytes() >= self.compact_at {
+        if self.compaction_thread.is_none() && self.journal.live_bytes() >= self.compact_at_bytes {
             self.begin_compaction();
         }
         self.compaction_thread.is_some()

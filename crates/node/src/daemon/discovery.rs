@@ -29,13 +29,13 @@ pub(super) struct CatalogSession {
     register_tasks: Tasks,
     watch_tasks: Tasks,
     /// Dropped to remove the registration.
-    values: Option<watch::Sender<Value>>,
+    registered_value: Option<watch::Sender<Value>>,
 }
 
 impl CatalogSession {
     /// Registers `value` under `key`. Values sent through the returned sender update the
     /// registration.
-    pub(super) fn announce(
+    pub(super) fn register(
         &mut self,
         client: &CatalogClient,
         key: Key,
@@ -48,40 +48,40 @@ impl CatalogSession {
             "announcer",
             keep_registered(client.clone(), key, claim, values, Some(own_addresses)),
         );
-        self.values = Some(sender.clone());
+        self.registered_value = Some(sender.clone());
         sender
     }
 
-    /// Keeps the catalog's replica addresses in `book` up to date.
-    pub(super) fn follow_members(&mut self, client: &CatalogClient, book: AddressBook) {
+    /// Keeps the catalog's replica addresses in `address_book` up to date.
+    pub(super) fn follow_members(&mut self, client: &CatalogClient, address_book: AddressBook) {
         let mut members = client.follow_members();
         // Process the current value too, because the client may have fetched the members already.
         members.mark_changed();
         self.watch_tasks.spawn("members", async move {
             while members.changed().await.is_ok() {
-                book.add_replicas(&members.borrow_and_update());
+                address_book.add_replicas(&members.borrow_and_update());
             }
         });
     }
 
-    /// Starts a task that records in `book` which sites should be connected to this master.
+    /// Starts a task that records in `address_book` which sites should be connected to this master.
     pub(super) fn track_expected_sites(
         &mut self,
         client: &CatalogClient,
         own_addresses: OwnAddresses,
-        book: AddressBook,
+        address_book: AddressBook,
     ) {
         let foremen = self.watch_kind(client, KeyKind::Foreman);
         self.watch_tasks.spawn(
             "expected sites",
-            track_expected_sites(foremen, own_addresses, book),
+            track_expected_sites(foremen, own_addresses, address_book),
         );
     }
 
     /// Stops all tasks, and removes the registration if the catalog answers in time.
     pub(super) async fn leave(mut self) {
         self.watch_tasks.stop().await;
-        drop(self.values.take());
+        drop(self.registered_value.take());
         timeout(CLOSE_TIMEOUT, self.register_tasks.join())
             .await
             .ok();
@@ -145,7 +145,7 @@ impl CatalogSession {
             linked: linked.subscribe(),
             idle,
             clock: Clock::start(),
-            unlinked_since: None,
+            disconnected_since: None,
             avoided: None,
         };
         self.watch_tasks
@@ -185,7 +185,7 @@ struct ParentSearch {
     idle: watch::Receiver<bool>,
     clock: Clock,
     /// When the chosen parent was first seen to be disconnected.
-    unlinked_since: Option<Time>,
+    disconnected_since: Option<Time>,
     /// A parent to skip because it was unreachable: its identity, the time at which the worker gave
     /// up on it, and the addresses that failed.
     avoided: Option<(Peer, Time, Vec<String>)>,
@@ -261,12 +261,12 @@ impl ParentSearch {
         let chosen = chosen.and_then(|chosen| chosen.peer.as_ref());
         let unlinked_peer = chosen.filter(|peer| !self.linked.borrow().contains(peer));
         // Start or keep the timer while the parent is disconnected, and clear it otherwise.
-        self.unlinked_since = unlinked_peer.and(self.unlinked_since.or(Some(now)));
-        if let (Some(peer), Some(since)) = (unlinked_peer, self.unlinked_since)
+        self.disconnected_since = unlinked_peer.and(self.disconnected_since.or(Some(now)));
+        if let (Some(peer), Some(since)) = (unlinked_peer, self.disconnected_since)
             && now.since(since) > UNREACHABLE_AFTER
         {
             self.avoided = Some((peer.clone(), now, self.addresses_of(peer)));
-            self.unlinked_since = None;
+            self.disconnected_since = None;
         }
         self.avoided
             .take_if(|(_, since, _)| now.since(*since) > AVOIDED_FOR);
@@ -364,11 +364,13 @@ impl ParentSearch {
 
 /// Chooses one item at random, in proportion to its weight, so that workers spread over equal choices.
 fn choose_weighted<'a>(choices: impl Iterator<Item = (u64, &'a Item)>) -> Option<Item> {
-    let choices: Vec<(u64, &Item)> = choices.map(|(share, item)| (share.max(1), item)).collect();
-    let sum: u64 = choices.iter().map(|(share, _)| share).sum();
+    let choices: Vec<(u64, &Item)> = choices
+        .map(|(weight, item)| (weight.max(1), item))
+        .collect();
+    let sum: u64 = choices.iter().map(|(weight, _)| weight).sum();
     let mut remaining = state::random_number() % sum.max(1);
-    for (share, item) in &choices {
-        match remaining.checked_sub(*share) {
+    for (weight, item) in &choices {
+        match remaining.checked_sub(*weight) {
             Some(rest) => remaining = rest,
             None => return Some((*item).clone()),
         }
@@ -386,7 +388,7 @@ fn replace_parents(list: &mut Vec<Parent>, other: Vec<Parent>) -> bool {
 /// Converts the catalog entry of a master or foreman to a `Parent`. Returns `None` if the entry has
 /// no address or its owner has the wrong role.
 async fn resolve_parent(item: &Item) -> Option<Parent> {
-    let texts = match (&item.value, item.owner.role) {
+    let address_texts = match (&item.value, item.owner.role) {
         (Value::Project(project), Role::Master) => &project.addresses,
         (Value::Foreman(foreman), Role::Foreman) => &foreman.addresses,
         (
@@ -403,7 +405,7 @@ async fn resolve_parent(item: &Item) -> Option<Parent> {
             _,
         ) => return None,
     };
-    let addresses = resolve(texts).await;
+    let addresses = resolve(address_texts).await;
     (!addresses.is_empty()).then(|| Parent {
         addresses,
         roles: vec![item.owner.role],
@@ -429,7 +431,7 @@ pub(super) async fn open(
     (client, own_addresses)
 }
 
-/// Records in `book` which sites should have a link to the master, so that a missing link can be
+/// Records in `address_book` which sites should have a link to the master, so that a missing link can be
 /// reported.
 ///
 /// A site is expected if its foreman is registered but serves no project, in two consecutive
@@ -437,7 +439,7 @@ pub(super) async fn open(
 async fn track_expected_sites(
     foremen: watch::Receiver<KnownItems>,
     own_addresses: OwnAddresses,
-    book: AddressBook,
+    address_book: AddressBook,
 ) {
     let mut previous_sites = BTreeSet::new();
     loop {
@@ -454,13 +456,13 @@ async fn track_expected_sites(
                 .map(|entry| entry.owner.site.clone())
                 .collect()
         };
-        book.expected.send_replace(ExpectedSites {
+        address_book.expected_sites.send_replace(ExpectedSites {
             sites: current_sites
                 .intersection(&previous_sites)
                 .cloned()
                 .collect(),
             addresses: own_addresses.current(),
-            translated: nat_address,
+            nat_address,
         });
         previous_sites = current_sites;
     }

@@ -100,7 +100,7 @@ pub(super) struct EventLog {
     /// is replayed after a crash, these tasks are not logged twice.
     logged_tasks: BTreeSet<TaskId>,
     /// The last logged size of each pool, keyed by site and pool name.
-    pools: BTreeMap<(String, String), PoolSize>,
+    pool_sizes: BTreeMap<(String, String), PoolSize>,
 }
 
 impl EventLog {
@@ -122,7 +122,7 @@ impl EventLog {
             unwritten: Vec::new(),
             logged: Lsn(0),
             logged_tasks: BTreeSet::new(),
-            pools: BTreeMap::new(),
+            pool_sizes: BTreeMap::new(),
         };
         let cutoff_ms = wall_ms().saturating_sub(AGE_MAX_MS);
         if log.rebuild_index()?.is_some_and(|first| first < cutoff_ms) {
@@ -186,7 +186,7 @@ impl EventLog {
                         site, pool, size, ..
                     }) = serde_json::from_slice(&line)
                     {
-                        self.pools.insert((site, pool), size);
+                        self.pool_sizes.insert((site, pool), size);
                     }
                 }
                 (TASKS_RETRIED, ..) => {
@@ -315,7 +315,7 @@ impl EventLog {
 
     /// Adds a line for each pool whose size has changed.
     fn append_pools(&mut self, lsn: u64, pools: &[PoolSummary], at_ms: Option<u64>) {
-        let old_sizes = std::mem::take(&mut self.pools);
+        let old_sizes = std::mem::take(&mut self.pool_sizes);
         let sizes = pools
             .iter()
             .map(|pool| ((pool.site.clone(), pool.name.clone()), pool.size));
@@ -338,7 +338,7 @@ impl EventLog {
                 );
             }
         }
-        self.pools = sizes;
+        self.pool_sizes = sizes;
     }
 
     /// Buffers a line for the next write, and returns its future byte range in the file.

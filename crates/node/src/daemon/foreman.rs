@@ -100,17 +100,17 @@ async fn forward_rules(
     let mut has_catalog = true;
     loop {
         let ForemanRules {
-            mut site,
+            site: mut site_rules,
             projects: project_rules,
         } = rules.borrow_and_update().clone();
-        site.projects = project_rules.for_tasks();
+        site_rules.projects = project_rules.for_tasks();
         projects.send_replace(project_rules);
-        let site_weights = std::mem::take(&mut site.weights);
-        site.weights = catalog_weights(&weights.borrow_and_update());
-        site.weights.extend(site_weights);
-        if site != last_sent {
-            last_sent.clone_from(&site);
-            if inputs.send(ForemanInput::Rules(site)).await.is_err() {
+        let site_weights = std::mem::take(&mut site_rules.weights);
+        site_rules.weights = catalog_weights(&weights.borrow_and_update());
+        site_rules.weights.extend(site_weights);
+        if site_rules != last_sent {
+            last_sent.clone_from(&site_rules);
+            if inputs.send(ForemanInput::Rules(site_rules)).await.is_err() {
                 return;
             }
         }
@@ -172,7 +172,7 @@ pub fn run_foreman(options: &ForemanOptions) -> Result<(), DaemonError> {
         name: credentials.peer().name.clone(),
         seed: state::random_number(),
         cache_bytes_max: options.cache_bytes_max,
-        compacted: spool.compacted,
+        compacted: spool.last_compacted,
         wall: clock.wall_start(),
         has_task_log: options.keeps_task_log,
     };
@@ -282,9 +282,9 @@ fn open_store(
     ),
     DaemonError,
 > {
-    let (common, spooled) = (&options.common, store_dir::spooled_files(events));
+    let (common, journaled_files) = (&options.common, store_dir::spooled_files(events));
     if let Some(scratch) = &common.scratch_dir {
-        store_dir::relocate_store(&common.state_dir, scratch, &spooled)?;
+        store_dir::relocate_store(&common.state_dir, scratch, &journaled_files)?;
     }
     let (store, files) = store_dir::open_journaled_store(&common.state_dir, common.durability)?;
     // Mark the cached files that the journal does not refer to, so that each is verified once.
@@ -292,7 +292,7 @@ fn open_store(
         files
             .iter()
             .map(|file| file.digest)
-            .filter(|digest| !spooled.contains(digest)),
+            .filter(|digest| !journaled_files.contains(digest)),
     );
     store_dir::warn_if_on_network_fs(&store, Some(options.cache_bytes_max));
     Ok((store, files))

@@ -135,7 +135,7 @@ impl CatalogTask {
             name: self.name,
         };
         let entry = self.entry.borrow().clone();
-        let registration = session.announce(&client, key, None, entry, own_addresses);
+        let registration = session.register(&client, key, None, entry, own_addresses);
         session.follow_members(&client, self.address_book);
         let configured_parents = self.parents.borrow().clone();
         let mut masters = match self.projects {

@@ -47,7 +47,7 @@ pub struct MasterOptions {
     pub project: String,
     /// Path of the address file, from which this user's commands learn where the master listens.
     /// `None` for a master that serves a single command.
-    pub register: Option<PathBuf>,
+    pub address_file: Option<PathBuf>,
     /// The addresses to put in invitations. If empty, the host's addresses are used.
     pub advertise: Vec<String>,
     pub keeps_event_log: bool,
@@ -129,7 +129,7 @@ impl AddressFile {
                 dir.display()
             )
         };
-        let entry = options.register.clone().zip(address.map(text));
+        let entry = options.address_file.clone().zip(address.map(text));
         if let Some((path, text)) = &entry {
             state::write_atomically(path, text)?;
         }
@@ -153,7 +153,7 @@ impl Drop for AddressFile {
 /// Otherwise commands would mistake the standby for the primary.
 pub(super) fn remove_stale_address(options: &MasterOptions) {
     // The second and third lines of the file name the host and the state directory.
-    if let Some(path) = &options.register
+    if let Some(path) = &options.address_file
         && let (Ok(text), Ok(dir)) = (
             fs::read_to_string(path),
             std::path::absolute(&options.common.state_dir),
@@ -206,7 +206,7 @@ pub(super) async fn run_primary(
     let primary = primary_config(options, &master, &config, &role);
     // Only a long-running master records in the catalog that it is the primary. A master that runs
     // inside a program, or serves a single command, gets a new id at each start.
-    let is_long_running = context.kind == MasterKind::Daemon && options.register.is_some();
+    let is_long_running = context.kind == MasterKind::Daemon && options.address_file.is_some();
     let record_catalog = catalog.as_ref().filter(|_| is_long_running);
     if let Some(catalog) = record_catalog {
         catalog.check_record(master.id(), &primary).await?;
@@ -223,7 +223,7 @@ pub(super) async fn run_primary(
         lock: recovered.lock,
         is_stopping: context.is_stopping.clone(),
         // `journal.1` is the sequence number of the next record.
-        last: Lsn(recovered.journal.1.0 - 1),
+        last_record: Lsn(recovered.journal.1.0 - 1),
     };
     let (tasks, copies) = PrimaryTasks::start(setup, &master)?;
     let (mut session, mut observer) = (CatalogSession::default(), None);
@@ -324,7 +324,7 @@ fn primary_config(
     config: &MasterConfig,
     role: &RoleFile,
 ) -> PrimaryConfig {
-    let own = PrimaryRecord {
+    let record = PrimaryRecord {
         project: options.project.clone(),
         epoch: master.epoch(),
         copy: role.copy_id(),
@@ -332,7 +332,7 @@ fn primary_config(
         standby: None,
     };
     PrimaryConfig {
-        own,
+        own: record,
         takes_over: config.take_over.is_some(),
     }
 }
@@ -377,9 +377,9 @@ fn open_role(
 ) -> Result<RoleFile, DaemonError> {
     let dir = &options.common.state_dir;
     let mut role = RoleFile::load(dir)?;
-    let is_copy =
+    let was_standby =
         matches!(start, PrimaryStart::Promoted(_)) || matches!(role.role(), CopyRole::Mirror(_));
-    if is_copy && events.is_empty() {
+    if was_standby && events.is_empty() {
         return Err(DaemonError::NoCopy(dir.to_owned()));
     }
     role.set(CopyRole::Alone)
@@ -393,7 +393,7 @@ fn open_role(
 
 fn journal_history(options: &MasterOptions) -> JournalHistory {
     // A master without an address file serves a single command, so its journal needs no compaction.
-    match options.register {
+    match options.address_file {
         Some(_) => {
             JournalHistory::CompactedAfterSync(options.common.state_dir.join(event_log::FILE_NAME))
         }
@@ -414,7 +414,7 @@ async fn master_config(
         seed: state::random_number(),
         new_id: MasterId(state::random_number()),
         logged: event_log.map(EventLog::logged),
-        compacted: recovered.compacted,
+        compacted: recovered.last_compacted,
         wall: clock.wall_start(),
         take_over: None,
         location: state::journal_location(&options.common.state_dir)?,
@@ -453,7 +453,7 @@ fn configure(
     if let Some(log) = event_log {
         master.add_logged_core_times(&log.core_times);
     }
-    if options.register.is_some() {
+    if options.address_file.is_some() {
         master = master.with_ledger(muster_transport::endpoint::link_timeout());
     }
     master

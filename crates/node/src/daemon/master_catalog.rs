@@ -140,9 +140,9 @@ impl MasterCatalog {
                 master: master.id(),
                 owner,
             },
-            replaces: !name_lookup.is_running && !is_promoted,
-            waits_for_name: name_lookup.is_running,
-            lost: tasks.name_lost(),
+            replaces: !name_lookup.is_other_master_running && !is_promoted,
+            waits_for_name: name_lookup.is_other_master_running,
+            on_name_lost: tasks.name_lost(),
         };
         let report_epoch = tasks.epoch_observer();
         let build_entry = move |master: &Master| {
@@ -154,7 +154,7 @@ impl MasterCatalog {
                 .claim(&client, name, &claim, build_entry(master))
                 .await?;
         }
-        let values = session.announce(
+        let entry_updates = session.register(
             &client,
             project_name::project_key(name),
             Some(claim),
@@ -163,7 +163,7 @@ impl MasterCatalog {
         );
         Ok(Observer::publishing(
             REGISTRATION_UPDATE_INTERVAL,
-            values,
+            entry_updates,
             build_entry,
         ))
     }

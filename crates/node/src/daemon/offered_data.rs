@@ -35,11 +35,11 @@ impl LocalEffects<LocalRequest> for ForemanEffects {
 
     fn perform(&mut self, request: LocalRequest) {
         match (request, &self.log) {
-            (LocalRequest::Data(request), _) => self.data.find(request),
+            (LocalRequest::Data(request), _) => self.data.import_file(request),
             (LocalRequest::DataPaths(files), _) => self.data.shared.add_paths(files),
             (LocalRequest::Write(request), _) => self.data.write(*request),
-            (LocalRequest::AbortWrite(number), _) => {
-                if let Some(abort) = lock(&self.data.shared.aborts).get(&number) {
+            (LocalRequest::AbortWrite(request_id), _) => {
+                if let Some(abort) = lock(&self.data.shared.abort_flags).get(&request_id) {
                     abort.store(true, Ordering::Relaxed);
                 }
             }
@@ -73,7 +73,7 @@ struct SharedData {
     /// 1).
     paths: Mutex<[BTreeMap<Digest, RelPath>; 2]>,
     /// The abort flag of each write in progress, keyed by request id.
-    aborts: Mutex<BTreeMap<u64, Arc<AtomicBool>>>,
+    abort_flags: Mutex<BTreeMap<u64, Arc<AtomicBool>>>,
     is_closed: AtomicBool,
     /// Locks that serialise writes to the same path. The first byte of the path's hash selects the
     /// lock.
@@ -85,7 +85,7 @@ impl OfferedData {
         let shared = Arc::new(SharedData {
             storage,
             paths: Mutex::default(),
-            aborts: Mutex::default(),
+            abort_flags: Mutex::default(),
             is_closed: AtomicBool::new(false),
             path_locks: std::array::from_fn(|_| tokio::sync::Mutex::new(())),
         });
@@ -102,7 +102,7 @@ impl OfferedData {
     }
 
     /// Imports the requested file into the store, and reports the result to the foreman.
-    fn find(&mut self, request: DataRequest) {
+    fn import_file(&mut self, request: DataRequest) {
         let (shared, inputs) = (Arc::clone(&self.shared), self.inputs.clone());
         self.tasks.spawn("offered data", async move {
             let path = request.path.clone();
@@ -118,7 +118,7 @@ impl OfferedData {
             self.inputs.clone(),
             request.frame.ask,
         );
-        let abort = Arc::clone(lock(&shared.aborts).entry(request_id).or_default());
+        let abort = Arc::clone(lock(&shared.abort_flags).entry(request_id).or_default());
         self.tasks.spawn("written data", async move {
             // A request that neither writes nor checks a file needs no path lock.
             let result = if request.frame.write.is_none() && request.frame.check.is_none() {
@@ -140,7 +140,7 @@ impl OfferedData {
                     .flatten()
                     .unwrap_or(Err(WriteFailure::Storage))
             };
-            lock(&shared.aborts).remove(&request_id);
+            lock(&shared.abort_flags).remove(&request_id);
             inputs
                 .send(ForemanInput::Written(DataWritten {
                     ask: request_id,
@@ -155,7 +155,7 @@ impl OfferedData {
 impl Drop for OfferedData {
     fn drop(&mut self) {
         self.shared.is_closed.store(true, Ordering::Relaxed);
-        for abort in lock(&self.shared.aborts).values() {
+        for abort in lock(&self.shared.abort_flags).values() {
             abort.store(true, Ordering::Relaxed);
         }
     }
@@ -180,14 +180,14 @@ impl SharedData {
     }
 
     fn add_paths(&self, files: Vec<(Digest, RelPath)>) {
-        let [recent, earlier] = &mut *lock(&self.paths);
-        recent.extend(
+        let [current, previous] = &mut *lock(&self.paths);
+        current.extend(
             files
                 .into_iter()
                 .filter(|(_, path)| self.storage.offers(path)),
         );
-        if recent.len() > PATHS_MAX {
-            *earlier = std::mem::take(recent);
+        if current.len() > PATHS_MAX {
+            *previous = std::mem::take(current);
         }
     }
 

@@ -20,7 +20,7 @@ pub(super) struct NameLookup {
     /// The entry, if the catalog answers and has one.
     pub project: Option<Project>,
     /// Whether another master answers at the entry's addresses.
-    pub is_running: bool,
+    pub is_other_master_running: bool,
     /// Whether the catalog has answered.
     pub has_answered: bool,
 }
@@ -55,7 +55,7 @@ pub(super) async fn look_up(
             ..NameLookup::default()
         });
     };
-    let mut is_running = false;
+    let mut is_other_master_running = false;
     // Try to connect to the registered master, unless the entry has one of our own addresses.
     if !takes_over
         && !project
@@ -72,12 +72,12 @@ pub(super) async fn look_up(
             if link.has_key_of(credentials) {
                 return Err(DaemonError::OtherCopy(address.to_string()));
             }
-            is_running |= link.peer().name == credentials.peer().name;
+            is_other_master_running |= link.peer().name == credentials.peer().name;
         }
     }
     Ok(NameLookup {
         project: Some(project),
-        is_running,
+        is_other_master_running,
         has_answered,
     })
 }
@@ -97,7 +97,7 @@ impl NameLookup {
         let Some(existing) = &self.project else {
             return Ok(());
         };
-        let is_refused = self.is_running
+        let is_refused = self.is_other_master_running
             || client
                 .command(claim.command(project_key(name), value), ANSWER_TIMEOUT)
                 .await

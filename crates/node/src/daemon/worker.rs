@@ -70,10 +70,10 @@ pub struct WorkerOptions {
     pub topology: Topology,
     /// Cores that the worker's batch job holds on this node but that `shape` does not include.
     pub unoffered_cores: u32,
-    /// The clock that `ends` refers to.
+    /// The clock that `exits_at` refers to.
     pub clock: Clock,
     /// When the worker exits on its own. Its parent assigns no task that would run past this time.
-    pub ends: Option<Time>,
+    pub exits_at: Option<Time>,
     /// The people whose tasks the worker runs.
     pub people: ServedPeople,
     /// The features that the worker offers to tasks.
@@ -418,7 +418,7 @@ fn new_worker(
         host: state::host_name(),
         shape: options.shape,
         cache_bytes_max: options.cache_bytes_max,
-        ends: options.ends,
+        ends: options.exits_at,
         people: options.people.clone(),
         features: options.features.clone(),
     };

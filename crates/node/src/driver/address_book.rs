@@ -21,7 +21,7 @@ pub struct AddressBook {
     /// This process's IP address, as most recently seen by a parent.
     pub seen_from: watch::Sender<Option<IpAddr>>,
     /// The sites that should be connected. Used only by masters.
-    pub expected: watch::Sender<ExpectedSites>,
+    pub expected_sites: watch::Sender<ExpectedSites>,
 }
 
 /// Sites that have been in the catalog for a while and should have connected to this master. Used
@@ -32,7 +32,7 @@ pub struct ExpectedSites {
     /// The addresses that the master has registered.
     pub addresses: Vec<String>,
     /// The master's address as seen by the catalog, if the master is behind NAT.
-    pub translated: Option<IpAddr>,
+    pub nat_address: Option<IpAddr>,
 }
 
 impl AddressBook {
@@ -98,13 +98,13 @@ impl AddressBook {
     /// Returns a status note that lists the expected sites for which `is_linked` is false, if there
     /// are any.
     pub(super) fn unreached_note(&self, is_linked: impl Fn(&str) -> bool) -> Option<NoteKind> {
-        let expected = self.expected.borrow();
+        let expected = self.expected_sites.borrow();
         let missing = expected.sites.iter().filter(|site| !is_linked(site));
         let sites = Vec::from_iter(missing.take(NAMED_SITES_MAX).cloned());
         (!sites.is_empty()).then(|| NoteKind::NotReached {
             sites,
             addresses: expected.addresses.clone(),
-            translated: expected.translated.map(|ip| ip.to_string()),
+            translated: expected.nat_address.map(|ip| ip.to_string()),
         })
     }
 }

@@ -14,6 +14,7 @@
 //! disk. Such frames and file deletions (`Forget`) wait in [`PendingEffects`], and `apply_durable`
 //! performs them in a later turn.
 
+mod maintenance;
 mod shutdown;
 
 use std::collections::VecDeque;
@@ -34,10 +35,7 @@ use muster_transfer::fetch_queue::{FetchBatch, FetchQueue};
 use muster_transfer::store_handle::WaitingPeer;
 use muster_transfer::{ConnectionPool, StoreHandle};
 use muster_transport::clock::Clock;
-use muster_transport::endpoint::trust_exchange::keep_exchanging;
 use muster_transport::identity::Credentials;
-use muster_transport::keys::keep_renewed;
-use muster_transport::runtime::next_tick;
 use muster_transport::tasks::Tasks;
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
@@ -75,7 +73,7 @@ pub(super) struct Driver<M, L, E, C, H> {
     space_note: SpaceNote,
     stall_watch: StallWatch,
     /// Passes a master's journal records to its standby and to backups. `None` for other roles.
-    feed: Option<Arc<MirrorFeed>>,
+    mirror_feed: Option<Arc<MirrorFeed>>,
     submit_guard: SubmitGuard,
     store: StoreHandle,
     connections: Arc<ConnectionPool>,
@@ -174,7 +172,7 @@ where
             journal_error: None,
             space_note: SpaceNote::default(),
             stall_watch,
-            feed: setup.copies.map(|copies| copies.feed),
+            mirror_feed: setup.copies.map(|copies| copies.feed),
             submit_guard: SubmitGuard::default(),
             store: setup.store,
             connections: context.connections,
@@ -203,7 +201,7 @@ where
 
     /// Starts the background tasks that renew certificates and monitor the disk.
     pub(super) fn with_maintenance(mut self) -> Self {
-        self.transfers = start_maintenance(&self.credentials, &self.store);
+        self.transfers = maintenance::start(&self.credentials, &self.store);
         self
     }
 
@@ -237,7 +235,7 @@ where
 
     fn reason_to_stop(&self) -> Option<DriverError> {
         let successor = self
-            .feed
+            .mirror_feed
             .as_ref()
             .and_then(|feed| feed.lock().successor.clone());
         successor
@@ -247,10 +245,10 @@ where
 
     /// Waits for the next input or deadline. Every `select!` branch is cancel safe.
     async fn wait(&mut self) -> Result<WakeReason<L>, JournalLost> {
-        let due = self.machine.deadline().map(|deadline| deadline.at);
+        let wake_at = self.machine.deadline().map(|deadline| deadline.at);
         let observe_at =
             (self.needs_observation && self.observer.is_some()).then_some(self.next_observation);
-        let due = due
+        let wake_at = wake_at
             .into_iter()
             .chain(self.shutdown.deadline)
             .chain(observe_at)
@@ -261,23 +259,23 @@ where
         } else {
             SHUTDOWN_POLL_INTERVAL
         };
-        let sleep_time = due.map_or(sleep_max, |at| self.clock.until(at).min(sleep_max));
+        let sleep_time = wake_at.map_or(sleep_max, |at| self.clock.until(at).min(sleep_max));
         let has_deletions = self.fetch_queue.has_forgotten() && self.may_delete();
-        let durable = async {
+        let journal_changed = async {
             match &mut self.journal {
                 Some(journal) => journal.changed().await,
                 None => std::future::pending().await,
             }
         };
         let feed_changed = async {
-            match &self.feed {
+            match &self.mirror_feed {
                 Some(feed) => feed.changed().await,
                 None => std::future::pending().await,
             }
         };
         Ok(tokio::select! {
             () = feed_changed => WakeReason::Feed,
-            changed = durable => {
+            changed = journal_changed => {
                 changed?;
                 WakeReason::Journal
             }
@@ -298,7 +296,7 @@ where
             // An announced file may still be queued for deletion, because a standby or backup can
             // delay deletions for a long time. Cancel those deletions. `announced` holds (digest,
             // sender) pairs, so the range matches any sender.
-            self.pending_effects.cancel_forget(|digest| {
+            self.pending_effects.cancel_deletions(|digest| {
                 announced
                     .range((*digest, 0)..=(*digest, u64::MAX))
                     .next()
@@ -404,7 +402,7 @@ where
             }
             LinkEvent::NameTaken => self.is_name_taken = true,
             LinkEvent::OtherCopy(foreman) => {
-                if let Some(feed) = &self.feed {
+                if let Some(feed) = &self.mirror_feed {
                     feed.fence(SuccessorNotice::Foreman(foreman));
                 }
             }
@@ -438,8 +436,8 @@ where
             }
             return;
         }
-        let last = self.journal.as_ref().map_or(Lsn(0), JournalWriter::last);
-        self.submit_guard.record(&frame, last);
+        let last_record = self.journal.as_ref().map_or(Lsn(0), JournalWriter::last);
+        self.submit_guard.record(&frame, last_record);
         self.handle(Input::Frame { link, frame });
     }
 
@@ -522,7 +520,7 @@ where
                 journal
                     .expect("a machine that makes records has a journal")
                     .record(&record);
-                if let Some(feed) = &self.feed {
+                if let Some(feed) = &self.mirror_feed {
                     feed.add_record(self.clock.now(), &record);
                 }
             }
@@ -535,7 +533,7 @@ where
             } => self.start_fetch(link, FileRef { digest, bytes }, urgency),
             Output::Hurry { digest, urgency } => self.fetch_queue.raise_urgency(digest, urgency),
             Output::Forget { digest, gate } => {
-                self.apply_when_durable(gate, Effect::Forget(digest))
+                self.apply_when_durable(gate, Effect::Delete(digest))
             }
             Output::Close { link, code } => {
                 self.links.close_after_flush(link, code);
@@ -565,7 +563,7 @@ where
                 .warning(self.clock.now(), self.store.contents());
             reply.notes.splice(..0, space.map(Into::into));
             let excluding_sites = self
-                .feed
+                .mirror_feed
                 .as_ref()
                 .map(|feed| feed.excluding_sites(self.clock.now()));
             status::add_missing_sites(reply, &self.addresses, excluding_sites.unwrap_or_default());
@@ -578,7 +576,7 @@ where
                 self.journal_error.as_deref(),
                 self.clock.now(),
             );
-            if let Some(feed) = &self.feed {
+            if let Some(feed) = &self.mirror_feed {
                 feed.fill_status(self.clock.now(), reply);
             }
         }
@@ -606,7 +604,7 @@ where
             // Cancel any pending deletion, which would otherwise remove the file after it has been
             // fetched.
             self.pending_effects
-                .cancel_forget(|digest| *digest == file.digest);
+                .cancel_deletions(|digest| *digest == file.digest);
             self.fetch_queue.push(link, file, urgency);
         } else {
             // The link was closed in the same step that requested this fetch. Report a failure,
@@ -630,7 +628,7 @@ where
 
     fn apply(&mut self, effect: Effect) {
         match effect {
-            Effect::Forget(digest) => self.fetch_queue.forget(digest),
+            Effect::Delete(digest) => self.fetch_queue.forget(digest),
             Effect::Frame { link, bytes } => {
                 if self.links.send_encoded(link, &bytes).is_err() {
                     self.close_slow_link(link);
@@ -652,15 +650,15 @@ where
     /// Returns the last record that is durable both on the local disk and on the standby, if a
     /// standby is in sync.
     fn replicated_lsn(&self, durable: Lsn) -> Lsn {
-        self.feed
+        self.mirror_feed
             .as_ref()
-            .map_or(durable, |feed| durable.min(feed.limit()))
+            .map_or(durable, |feed| durable.min(feed.ack_limit()))
     }
 
     /// Returns whether stored files may be deleted, which is not the case while a backup is
     /// running.
     fn may_delete(&self) -> bool {
-        self.feed
+        self.mirror_feed
             .as_ref()
             .is_none_or(|feed| feed.lock().backups == 0)
     }
@@ -669,7 +667,7 @@ where
     /// users then look up the current primary in the catalog.
     fn redirect_users(&mut self) {
         if self
-            .feed
+            .mirror_feed
             .as_ref()
             .is_some_and(|feed| std::mem::take(&mut feed.lock().redirects_users))
         {
@@ -722,7 +720,7 @@ where
         if self.fetch_queue.has_forgotten() && self.may_delete() {
             self.start_deletions();
         }
-        if let Some((feed, journal)) = self.feed.as_ref().zip(self.journal.as_ref()) {
+        if let Some((feed, journal)) = self.mirror_feed.as_ref().zip(self.journal.as_ref()) {
             feed.flush(journal.durable());
         }
         Ok(())
@@ -732,7 +730,7 @@ where
         // A turn must not block. If the store's queue is full, `wait` wakes up when it has capacity
         // again.
         let deletions = self.fetch_queue.take_forgotten();
-        match (self.store.try_forget(deletions.clone()), &self.feed) {
+        match (self.store.try_forget(deletions.clone()), &self.mirror_feed) {
             (Ok(()), Some(feed)) => feed.add_deletions(&deletions),
             (Ok(()), None) => {}
             (Err(digests), _) => self.fetch_queue.restore_forgotten(digests),
@@ -773,24 +771,6 @@ where
             self.next_observation = now + span(observer.interval);
         }
     }
-}
-
-/// Starts the background tasks that renew certificates and monitor the disk.
-fn start_maintenance(credentials: &Credentials, store: &StoreHandle) -> Tasks {
-    let mut tasks = Tasks::new();
-    tasks.spawn("certificate", keep_renewed(credentials.clone()));
-    if credentials.peer().role != Role::Worker {
-        tasks.spawn("trusted keys", keep_exchanging(credentials.clone()));
-    }
-    tasks.spawn("disk space", store_tasks::watch_space(store.clone()));
-    let store = store.clone();
-    tasks.spawn("stalls", async move {
-        loop {
-            next_tick().await;
-            store.wake();
-        }
-    });
-    tasks
 }
 
 fn span(duration: Duration) -> muster_proto::Span {

@@ -77,7 +77,7 @@ impl JournalBackend for Journal {
 struct Batch {
     bytes: Vec<u8>,
     /// The end of each record in `bytes`.
-    ends: Vec<usize>,
+    record_ends: Vec<usize>,
     /// The stored files that the records refer to.
     files: Vec<Digest>,
 }
@@ -85,15 +85,15 @@ struct Batch {
 impl Batch {
     /// The records, oldest first.
     fn records(&self) -> impl Iterator<Item = &[u8]> {
-        let starts = std::iter::once(&0).chain(&self.ends);
+        let starts = std::iter::once(&0).chain(&self.record_ends);
         starts
-            .zip(&self.ends)
+            .zip(&self.record_ends)
             .map(|(start, end)| &self.bytes[*start..*end])
     }
 
     fn push(&mut self, record: &impl Record) {
         record.encode(&mut self.bytes);
-        self.ends.push(self.bytes.len());
+        self.record_ends.push(self.bytes.len());
         self.files.extend(record.files());
     }
 }
@@ -193,7 +193,7 @@ impl JournalWriter {
     /// Passes the pending records to the writer thread. If the thread's queue is full, the records
     /// stay pending until the next call.
     pub(crate) fn flush(&mut self) -> Result<(), JournalLost> {
-        if self.pending.ends.is_empty() {
+        if self.pending.record_ends.is_empty() {
             return Ok(());
         }
         match self.jobs.try_send(Job::Batch(mem::take(&mut self.pending))) {
@@ -260,13 +260,13 @@ impl JournalWriter {
     /// Returns whether the backlog of unwritten records is so large that no more input should be
     /// accepted.
     pub(crate) fn is_full(&self) -> bool {
-        self.waiting_bytes() > PENDING_BYTES_MAX
+        self.backlog_bytes() > PENDING_BYTES_MAX
     }
 
     /// Returns whether the backlog of unwritten records is so large that no more tasks should
     /// start.
     pub(crate) fn is_behind(&self) -> bool {
-        self.waiting_bytes() > PENDING_BYTES_MAX / 3
+        self.backlog_bytes() > PENDING_BYTES_MAX / 3
     }
 
     /// Returns whether the journal's disk does not answer.
@@ -274,7 +274,7 @@ impl JournalWriter {
         self.disk.is_stalled()
     }
 
-    fn waiting_bytes(&self) -> usize {
+    fn backlog_bytes(&self) -> usize {
         self.recorded_bytes - self.state.borrow().durable_bytes
     }
 
@@ -282,7 +282,7 @@ impl JournalWriter {
     pub(crate) async fn close(mut self) {
         self.is_closing.store(true, Ordering::Relaxed);
         self.thread.unpark();
-        while self.flush().is_ok() && !self.pending.ends.is_empty() {
+        while self.flush().is_ok() && !self.pending.record_ends.is_empty() {
             if self.changed().await.is_err() {
                 return;
             }
@@ -318,7 +318,7 @@ fn write_batches(
         for job in iter::once(first).chain(jobs.try_iter()) {
             match job {
                 Job::Batch(batch) => {
-                    records += batch.ends.len() as u64;
+                    records += batch.record_ends.len() as u64;
                     bytes += batch.bytes.len();
                     batches.push(batch);
                 }
@@ -375,7 +375,7 @@ fn commit(
     disks.journal.watch(|| backend.commit()).or_else(|message| {
         // If the disk is full, free the store's emergency space and try once more.
         let has_freed_space =
-            store.is_some_and(|store| store.note_full_disk() && store.release_reserve());
+            store.is_some_and(|store| store.record_if_disk_full() && store.release_reserve());
         if has_freed_space {
             backend.commit()
         } else {

@@ -31,9 +31,9 @@ pub(super) struct LinkedMasters {
 #[derive(Clone, Debug)]
 struct KnownMaster {
     /// The master's id, its generation number, and a random number that identifies its process.
-    process: MasterProcess,
+    identity: MasterProcess,
     /// When the foreman first connected to this process.
-    since: Time,
+    first_connected_at: Time,
     link: Option<Link>,
 }
 
@@ -46,17 +46,17 @@ impl LinkedMasters {
     }
 
     /// Records which master process is at the other end of `link`.
-    pub fn record_process(&self, link: &Link, process: MasterProcess) {
+    pub fn record_process(&self, link: &Link, identity: MasterProcess) {
         let mut known = self.lock();
         let previous = known
             .get(link.peer())
-            .filter(|known| known.process.process == process.process);
-        let since = previous.map_or_else(|| self.clock.now(), |known| known.since);
+            .filter(|known| known.identity.process == identity.process);
+        let since = previous.map_or_else(|| self.clock.now(), |known| known.first_connected_at);
         known.insert(
             link.peer().clone(),
             KnownMaster {
-                process,
-                since,
+                identity,
+                first_connected_at: since,
                 link: Some(link.clone()),
             },
         );
@@ -106,7 +106,10 @@ impl LinkedMasters {
             }
         };
         // `Greater` means that the rival has replaced the connected master.
-        match rival_process.rank(known.process, self.clock.now().since(known.since))? {
+        match rival_process.rank(
+            known.identity,
+            self.clock.now().since(known.first_connected_at),
+        )? {
             Ordering::Greater => current_link.close(CloseCode::OtherCopy),
             Ordering::Less => {
                 // This byte tells the rival that it has been replaced.

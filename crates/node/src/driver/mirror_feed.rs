@@ -31,7 +31,7 @@ pub struct MirrorFeed {
 #[derive(Debug)]
 pub(crate) struct FeedState {
     /// The last record of the journal.
-    pub last: Lsn,
+    pub last_record: Lsn,
     /// The last record on this host's disk.
     pub durable: Lsn,
     /// The last record that may be acknowledged.
@@ -44,14 +44,14 @@ pub(crate) struct FeedState {
     /// The host and the state of the standby, and the last record that it has confirmed.
     pub standby: Option<(String, StandbyState, Lsn)>,
     /// The time, name and key of the last host that was refused as a standby.
-    pub refused: Option<(Time, String, Digest)>,
+    pub last_refused_host: Option<(Time, String, Digest)>,
     /// Whether the project's owner has revoked the permission of the most recent standby. The
     /// status then does not report that standby as lost.
     pub is_standby_denied: bool,
     /// The keys of the standby hosts whose users may act as the project's owner.
     pub deputies: Vec<Digest>,
     /// Standby hosts that the primary could not connect to, with the addresses that it tried.
-    pub unreachable: BTreeMap<String, Vec<String>>,
+    pub unreachable_hosts: BTreeMap<String, Vec<String>>,
     /// Sites whose rules exclude this project, with the time of each site's last report.
     pub excluding_sites: BTreeMap<String, Time>,
     /// Whether users are to be disconnected, so that they look for a successor.
@@ -118,16 +118,16 @@ impl MirrorFeed {
     /// Creates the feed of a journal whose records up to `last` are durable.
     pub(crate) fn new(last: Lsn) -> MirrorFeed {
         let state = FeedState {
-            last,
+            last_record: last,
             durable: last,
             limit: Lsn(u64::MAX),
             backlog: None,
             backups: 0,
             standby: None,
-            refused: None,
+            last_refused_host: None,
             is_standby_denied: false,
             deputies: Vec::new(),
-            unreachable: BTreeMap::new(),
+            unreachable_hosts: BTreeMap::new(),
             excluding_sites: BTreeMap::new(),
             redirects_users: false,
             successor: None,
@@ -173,7 +173,7 @@ impl MirrorFeed {
     }
 
     /// Returns the last record that may be acknowledged once it is locally durable.
-    pub(super) fn limit(&self) -> Lsn {
+    pub(super) fn ack_limit(&self) -> Lsn {
         let state = self.lock();
         if state.successor.is_some() {
             Lsn(0)
@@ -184,7 +184,7 @@ impl MirrorFeed {
 
     pub(super) fn add_record(&self, now: Time, record: &impl Record) {
         let mut state = self.lock();
-        state.last.0 += 1;
+        state.last_record.0 += 1;
         if let Some(backlog) = &mut state.backlog {
             let mut bytes = Vec::new();
             record.encode(&mut bytes);
@@ -197,7 +197,7 @@ impl MirrorFeed {
         if let Some(backlog) = &mut self.lock().backlog {
             digests
                 .iter()
-                .for_each(|digest| backlog.push_forget(*digest));
+                .for_each(|digest| backlog.push_deletion(*digest));
         }
     }
 
@@ -224,7 +224,7 @@ impl MirrorFeed {
             Box::new(StandbyStatus {
                 host,
                 state,
-                lag_records: feed.last.0.saturating_sub(confirmed.0),
+                lag_records: feed.last_record.0.saturating_sub(confirmed.0),
                 lag,
             })
         });
@@ -236,7 +236,7 @@ impl MirrorFeed {
             .notes
             .extend(unresponsive.map(|standby| NoteKind::StandbySilent(standby.clone()).into()));
         if let Some((_, host, key)) = feed
-            .refused
+            .last_refused_host
             .as_ref()
             .filter(|(at, ..)| now.since(*at) < REFUSAL_DISPLAY_TIME)
         {
@@ -247,7 +247,7 @@ impl MirrorFeed {
         }
         if let Some((host, state, _)) = &feed.standby
             && *state != StandbyState::Lost
-            && let Some(addresses) = feed.unreachable.get(host).cloned()
+            && let Some(addresses) = feed.unreachable_hosts.get(host).cloned()
         {
             let host = host.clone();
             reply

@@ -32,14 +32,14 @@ pub(super) enum Effect {
         bytes: Vec<u8>,
     },
     /// Delete a file from the store.
-    Forget(Digest),
+    Delete(Digest),
 }
 
 impl PendingEffects<Effect> {
     /// Cancels the pending deletion of files that are needed again. Takes linear time.
-    pub(super) fn cancel_forget(&mut self, is_wanted: impl Fn(&Digest) -> bool) {
+    pub(super) fn cancel_deletions(&mut self, is_wanted: impl Fn(&Digest) -> bool) {
         self.waiting
-            .retain(|(_, effect)| !matches!(effect, Effect::Forget(old) if is_wanted(old)));
+            .retain(|(_, effect)| !matches!(effect, Effect::Delete(old) if is_wanted(old)));
     }
 }
 
@@ -134,13 +134,13 @@ mod tests {
 
     #[test]
     fn refetching_a_file_cancels_its_deletion() {
-        let forget = |n: u8| Effect::Forget(Digest([n; 32]));
+        let delete = |n: u8| Effect::Delete(Digest([n; 32]));
         let mut pending = PendingEffects::<Effect>::default();
         for (lsn, n) in [(3, 1), (3, 2), (4, 1)] {
-            pending.push(Lsn(lsn), forget(n));
+            pending.push(Lsn(lsn), delete(n));
         }
-        pending.cancel_forget(|digest| *digest == Digest([1; 32]));
-        assert_eq!(pending.pop_durable(Lsn(4)), Some(forget(2)));
+        pending.cancel_deletions(|digest| *digest == Digest([1; 32]));
+        assert_eq!(pending.pop_durable(Lsn(4)), Some(delete(2)));
         assert!(pending.is_empty());
     }
 }

@@ -40,7 +40,7 @@ pub(super) async fn maintain_parents(mut context: LinkContext, parents: Parents)
     } = parents;
     let rules = LinkRules {
         closes_unwanted,
-        linked,
+        connected_parents: linked,
         project_rules,
         catalog: addresses.catalog.subscribe(),
     };
@@ -53,7 +53,7 @@ pub(super) async fn maintain_parents(mut context: LinkContext, parents: Parents)
         maintained.retain(|(_, target)| !target.is_closed());
         for (parent, target) in &maintained {
             if !list.iter().any(|wanted| wanted.is_same(parent)) {
-                target.send_if_modified(|changed_target| changed_target.take().is_some());
+                target.send_if_modified(|watched_target| watched_target.take().is_some());
             }
         }
         for parent in list {
@@ -67,8 +67,8 @@ pub(super) async fn maintain_parents(mut context: LinkContext, parents: Parents)
                     target.send_replace(Some(parent));
                 }
                 None => {
-                    let (target, changed_target) = watch::channel(Some(parent.clone()));
-                    let task = maintain_link(context.clone(), changed_target, rules.clone());
+                    let (target, watched_target) = watch::channel(Some(parent.clone()));
+                    let task = maintain_link(context.clone(), watched_target, rules.clone());
                     tasks.spawn("parent", task);
                     maintained.push((parent, target));
                 }
@@ -93,7 +93,7 @@ async fn maintain_link(
     let mut last_error = String::new();
     let mut address_index = 0;
     // The addresses that the parent's name currently resolves to.
-    let mut addresses = Vec::new();
+    let mut resolved_addresses = Vec::new();
     // The project of the most recently connected master.
     let mut project: Option<String> = None;
     while !*context.shutting_down.borrow() {
@@ -104,12 +104,12 @@ async fn maintain_link(
         // Each failure advances `address_index`, so the name is only resolved again after a
         // failure.
         if address_index > 0 {
-            refresh_addresses(&mut addresses, &parent).await;
+            refresh_addresses(&mut resolved_addresses, &parent).await;
         }
-        let mut candidates = if addresses.is_empty() {
+        let mut candidates = if resolved_addresses.is_empty() {
             parent.addresses.clone()
         } else {
-            addresses.clone()
+            resolved_addresses.clone()
         };
         // If a master that was configured by address is unreachable, also ask the catalog.
         if let Some(project) = project
@@ -153,13 +153,13 @@ async fn maintain_link(
         if Duration::from_micros(clock.now().since(started).0) > BACKOFF_MAX {
             backoff = Backoff::default();
         }
-        let changed_target = async {
+        let change_or_shutdown = async {
             tokio::select! {
                 Ok(()) = target.changed() => {}
                 _ = context.shutting_down.wait_for(|is_set| *is_set) => {}
             }
         };
-        timeout(backoff.next_wait(), changed_target).await.ok();
+        timeout(backoff.next_wait(), change_or_shutdown).await.ok();
     }
 }
 
@@ -180,7 +180,7 @@ async fn refresh_addresses(addresses: &mut Vec<SocketAddr>, parent: &Parent) {
 #[derive(Clone)]
 struct LinkRules {
     closes_unwanted: bool,
-    linked: watch::Sender<BTreeSet<Peer>>,
+    connected_parents: watch::Sender<BTreeSet<Peer>>,
     project_rules: watch::Receiver<ProjectRules>,
     catalog: watch::Receiver<Vec<String>>,
 }
@@ -237,14 +237,14 @@ impl LinkRules {
             }
             return Some(format!("the rules of this site exclude {peer}"));
         }
-        if self.linked.borrow().contains(&peer) {
+        if self.connected_parents.borrow().contains(&peer) {
             // The parent is already connected at another address. Keep this address as a fallback.
             link.close(CloseCode::Done);
             context
                 .masters
                 .compare(&peer, address, &context.credentials)
                 .await;
-            let mut links = self.linked.subscribe();
+            let mut links = self.connected_parents.subscribe();
             tokio::select! {
                 _ = links.wait_for(|linked| !linked.contains(&peer)) => {}
                 Ok(()) = target.changed() => {}
@@ -252,14 +252,14 @@ impl LinkRules {
             }
             return None;
         }
-        self.linked.send_modify(|linked| {
+        self.connected_parents.send_modify(|linked| {
             linked.insert(peer.clone());
         });
         let error = self
             .serve(context, link, parent, address, target.clone())
             .await;
         context.masters.disconnect(&peer);
-        self.linked.send_modify(|linked| {
+        self.connected_parents.send_modify(|linked| {
             linked.remove(&peer);
         });
         error

@@ -24,19 +24,19 @@ pub const CLEAN_REQUEST_FILE: &str = "clean-requested";
 /// The latest disk space measurement, kept for warnings in status replies.
 #[derive(Debug, Default)]
 pub(super) struct SpaceNote {
-    last: Option<DiskSpace>,
+    last_measured: Option<DiskSpace>,
     over_quota_at: Option<Time>,
 }
 
 impl SpaceNote {
     pub fn update(&mut self, now: Time, space: DiskSpace) {
-        self.last = Some(space);
+        self.last_measured = Some(space);
         self.over_quota_at = space.was_over_quota.then_some(now).or(self.over_quota_at);
     }
 
     /// Returns a warning if the disk is short of space.
     pub fn warning(&self, now: Time, store: &ContentStore) -> Option<NoteKind> {
-        let (space, dir) = (self.last?, store.root().display().to_string());
+        let (space, dir) = (self.last_measured?, store.root().display().to_string());
         if self
             .over_quota_at
             .is_some_and(|at| now.since(at) < QUOTA_WARNING_TIME)

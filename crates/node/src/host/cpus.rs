@@ -20,21 +20,21 @@ pub fn detect_topology(cores: u32, gpus: &Gpus, pinning: Pinning) -> Topology {
     let allowed = sched_getaffinity(None).unwrap_or_else(|_| CpuSet::new());
     let allowed_cpus =
         Vec::from_iter((0..CpuSet::MAX_CPU as u32).filter(|cpu| allowed.is_set(*cpu as usize)));
-    let claim = |cpu: &u32| claim_name(&format!("muster-cpu-{cpu}"));
+    let try_lock_cpu = |cpu: &u32| claim_name(&format!("muster-cpu-{cpu}"));
     // To claim a whole affinity mask, such as CPUs 8 to 15, take one lock that is named after its
     // first CPU. That is enough, because the cpusets of different batch jobs do not overlap.
-    let owns_all = || {
+    let try_lock_whole_mask = || {
         allowed_cpus.len() == cores as usize
             && allowed_cpus
                 .first()
                 .is_some_and(|cpu| claim_name(&format!("muster-cpus-from-{cpu}")))
     };
-    if pinning == Pinning::OnRequest && !owns_all() {
+    if pinning == Pinning::OnRequest && !try_lock_whole_mask() {
         return Topology::default();
     }
     let mut cpus = Vec::from_iter(allowed_cpus.into_iter().map(read_cpu_topology));
-    let is_single_node = cpus.windows(2).all(|pair| pair[0].node == pair[1].node);
-    let gpu_nodes = if is_single_node {
+    let has_one_numa_node = cpus.windows(2).all(|pair| pair[0].node == pair[1].node);
+    let gpu_nodes = if has_one_numa_node {
         Vec::new()
     } else {
         gpus.numa_nodes()
@@ -44,11 +44,11 @@ pub fn detect_topology(cores: u32, gpus: &Gpus, pinning: Pinning) -> Topology {
         cpus.sort_unstable_by_key(|cpu| (!gpu_nodes.contains(&Some(cpu.node)), *cpu));
         cpus = cpus
             .into_iter()
-            .filter(|cpu| claim(&cpu.number))
+            .filter(|cpu| try_lock_cpu(&cpu.number))
             .take(cores as usize)
             .collect();
     }
-    let inherited = Vec::from_iter(
+    let binding_variables = Vec::from_iter(
         binding::VARIABLES
             .into_iter()
             .filter_map(|name| Some((name.to_owned(), variable(name)?))),
@@ -57,7 +57,7 @@ pub fn detect_topology(cores: u32, gpus: &Gpus, pinning: Pinning) -> Topology {
         cpus,
         gpu_nodes,
         pinning,
-        inherits_binding: binding::is_requested(&inherited) == Some(true),
+        inherits_binding: binding::is_requested(&binding_variables) == Some(true),
     }
 }
 

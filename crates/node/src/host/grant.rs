@@ -89,14 +89,15 @@ impl Grant {
     /// Returns how many cores this process may use, taking its CPU affinity and cgroup into
     /// account.
     pub fn usable_cores(&self) -> u32 {
-        let allowed = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u32);
+        let visible_cpus =
+            std::thread::available_parallelism().map_or(1, |cores| cores.get() as u32);
         let granted = self.share_of(self.cores_on_node()).len().max(1) as u32;
         if self.cores_on_node() == 0 {
-            allowed
-        } else if allowed < cpus::online_count() {
+            visible_cpus
+        } else if visible_cpus < cpus::online_count() {
             // The process is confined to some of the node's CPUs. With 8 cores granted and 4 CPUs
             // visible, use 4, unless Muster itself requested more than 4 for the job.
-            granted.min(allowed.max(self.requested_cores))
+            granted.min(visible_cpus.max(self.requested_cores))
         } else {
             // The process may use all CPUs of the node, so trust the batch system's number. A site
             // may declare more cores than a node really has.
@@ -204,11 +205,11 @@ fn read_grid_engine(variable: Variables<'_>) -> Option<Grant> {
 fn read_pbs(variable: Variables<'_>, requested: Option<Resources>) -> Option<Grant> {
     let job = variable("PBS_JOBID")?;
     let number = |name| parse_count(&variable(name)?);
-    let index = number("PBS_NODENUM").unwrap_or(0) as usize;
+    let host_index = number("PBS_NODENUM").unwrap_or(0) as usize;
     // Skip the query inside a Muster task, so that thousands of tasks that run Muster themselves do
     // not flood the PBS server.
     let is_muster_task = requested.is_none() && variable("MUSTER_CORES").is_some();
-    if !is_muster_task && let Some(allocation) = query_pbs(variable, &job, index) {
+    if !is_muster_task && let Some(allocation) = query_pbs(variable, &job, host_index) {
         // The job script is task 1. `pbsdsh` starts further tasks, numbered in hexadecimal.
         let task = variable("PBS_TASKNUM").and_then(|task| u32::from_str_radix(&task, 16).ok());
         return Some(Grant {
@@ -224,8 +225,11 @@ fn read_pbs(variable: Variables<'_>, requested: Option<Resources>) -> Option<Gra
     // Without an answer from the PBS server, only a lower bound on the cores is known. `NCPUS`
     // counts the threads of one MPI rank, and the node file has a line for each rank.
     let (hosts, mut seen) = (read_named_file(variable, "PBS_NODEFILE"), BTreeSet::new());
-    // This host is entry `index` among the distinct hosts in the node file.
-    let this_host = hosts.lines().filter(|host| seen.insert(*host)).nth(index);
+    // This host is entry `host_index` among the distinct hosts in the node file.
+    let this_host = hosts
+        .lines()
+        .filter(|host| seen.insert(*host))
+        .nth(host_index);
     let ranks = hosts
         .lines()
         .filter(|host| Some(*host) == this_host)

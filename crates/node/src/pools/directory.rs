@@ -56,7 +56,7 @@ impl PoolDir {
     }
 
     /// Writes the pool's definition.
-    pub fn define(&self, definition: &Definition) -> Result<(), FileError> {
+    pub fn save_definition(&self, definition: &Definition) -> Result<(), FileError> {
         let result = create_private(&self.0);
         result.map_err(|source| FileError::new(&self.0, source))?;
         write(&self.0.join(DEFINITION), definition)
@@ -86,7 +86,7 @@ impl PoolDir {
 
     /// Writes the pool's state, and removes the files of all but the last `ENDED_MAX` finished
     /// jobs.
-    pub fn store(&self, definition: &Definition, pool: &Pool) -> Result<(), FileError> {
+    pub fn save_state(&self, definition: &Definition, pool: &Pool) -> Result<(), FileError> {
         write(&self.0.join(STATE), pool)?;
         let jobs = fs::read_dir(self.job_files_dir(definition).join(JOBS))
             .into_iter()
@@ -148,7 +148,7 @@ impl PoolDir {
     }
 
     /// Returns the directory for the job `name`.
-    pub fn job(&self, definition: &Definition, name: &str) -> PathBuf {
+    pub fn job_dir_of(&self, definition: &Definition, name: &str) -> PathBuf {
         self.job_files_dir(definition).join(JOBS).join(name)
     }
 

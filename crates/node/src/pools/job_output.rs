@@ -109,9 +109,9 @@ pub(super) fn diagnose_start_failures(
 /// no error since it last connected.
 pub(super) fn connect_error(output: &str) -> Option<String> {
     let mut reasons: Vec<&str> = Vec::new();
-    let mut is_silent = false;
+    let mut got_no_answer = false;
     for (state, reason) in output.lines().filter_map(link_log::parse) {
-        is_silent = state == link_log::SILENT;
+        got_no_answer = state == link_log::SILENT;
         if state == link_log::UP {
             reasons.clear();
         } else {
@@ -122,7 +122,7 @@ pub(super) fn connect_error(output: &str) -> Option<String> {
     if reasons.is_empty() {
         return None;
     }
-    let advice = if is_silent {
+    let advice = if got_no_answer {
         " by UDP or TCP; check the firewall, or add the pool with another --address"
     } else {
         ""
@@ -158,7 +158,7 @@ pub(super) fn output_bytes(dir: &PoolDir, definition: &Definition, number: u64) 
 }
 
 fn output_path(dir: &PoolDir, definition: &Definition, number: u64) -> PathBuf {
-    (dir.job(definition, &definition.job_name(number))).join("output")
+    (dir.job_dir_of(definition, &definition.job_name(number))).join("output")
 }
 
 fn read_tail(path: &Path, start: u64) -> io::Result<String> {

@@ -62,16 +62,16 @@ impl JobWatch {
         deadline: WallMs,
     ) {
         let system = &definition.system;
-        for question in pool.jobs_to_investigate(wall_ms()) {
-            let output = self.output_since_connected(dir, definition, question.number);
+        for suspect in pool.jobs_to_investigate(wall_ms()) {
+            let output = self.output_since_connected(dir, definition, suspect.number);
             let query_accounting = || {
-                let command = system.accounting(definition, &question.job);
-                let command = command.filter(|_| question.has_stopped)?;
+                let command = system.accounting(definition, &suspect.job);
+                let command = command.filter(|_| suspect.has_stopped)?;
                 let command_result = run_command(&command, &definition.environment);
                 system.accounted_end_cause(command_result.result().ok()?)
             };
             let cause = BatchSystem::output_end_cause(&output).or_else(query_accounting);
-            pool.record_end_finding(wall_ms(), definition, question.number, cause);
+            pool.record_end_finding(wall_ms(), definition, suspect.number, cause);
             if wall_ms() >= deadline {
                 return;
             }
@@ -93,28 +93,29 @@ impl JobWatch {
         };
         (self.unconnected).retain(|number, _| pool.jobs.get(number).is_some_and(is_unconnected));
         for (number, job) in pool.jobs.iter_mut().filter(|(_, job)| is_unconnected(job)) {
-            let (now, checks) = (wall_ms(), self.unconnected.entry(*number).or_default());
+            let (now, check_state) = (wall_ms(), self.unconnected.entry(*number).or_default());
             let name = definition.job_name(*number);
             let is_remote = definition.system.output(definition, &name, job).is_some();
             // A remote job, whose output is on another host, is skipped while queued or if time is
             // up.
-            if now < checks.next_check_ms || is_remote && (job.is_queued() || now >= deadline) {
+            if now < check_state.next_check_ms || is_remote && (job.is_queued() || now >= deadline)
+            {
                 continue;
             }
             // Reading a remote job's output takes a command. Skip it at the first check, because
             // most workers connect before the second check.
-            checks.looks += u64::from(is_remote);
-            let output = match (is_remote, checks.looks) {
+            check_state.looks += u64::from(is_remote);
+            let output = match (is_remote, check_state.looks) {
                 (true, 1) => String::new(),
                 (true, _) => job_output(dir, definition, *number, job),
                 (false, _) => local_output(dir, definition, *number),
             };
             // The first five remote checks are each followed by 3 seconds, later checks by 6, 9 and
             // so on up to 90 seconds.
-            checks.next_check_ms =
-                now + CHECK_INTERVAL_MS * checks.looks.saturating_sub(4).clamp(1, 30);
+            check_state.next_check_ms =
+                now + CHECK_INTERVAL_MS * check_state.looks.saturating_sub(4).clamp(1, 30);
             if let Some(error) = connect_error(&output) {
-                let since = *checks.failing_ms.get_or_insert(now);
+                let since = *check_state.failing_ms.get_or_insert(now);
                 if since + CONNECT_GRACE_MS <= now {
                     job.connect_error = error;
                 }

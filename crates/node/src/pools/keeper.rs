@@ -61,7 +61,7 @@ impl PoolParent {
     }
 
     /// Returns the address at which this host reaches the parent.
-    pub fn near_address(&self) -> SocketAddr {
+    pub fn local_address(&self) -> SocketAddr {
         same_host_address(self.address())
     }
 
@@ -75,7 +75,7 @@ impl PoolParent {
         };
         match &definition.parent {
             Some(given) => Vec::from_iter(given.split(',').map(with_port)).join(","),
-            None if definition.system == BatchSystem::Local => self.near_address().to_string(),
+            None if definition.system == BatchSystem::Local => self.local_address().to_string(),
             None => addresses_for_nodes(address).join(","),
         }
     }
@@ -236,7 +236,7 @@ fn try_manage_pool(
         watch.check_jobs(dir, &definition, &mut pool, &events);
         dir.log(&definition, &events)?;
         if !pool.equals_ignoring_time(&before) {
-            dir.store(&definition, &pool)?;
+            dir.save_state(&definition, &pool)?;
         }
         let should_delete = match definition.desired {
             Desired::Running | Desired::Paused => false,
@@ -267,7 +267,7 @@ fn execute_plan(
 ) -> Result<(), FileError> {
     if !plan.submit.is_empty() {
         // Record the jobs before submitting them, so that a crash cannot orphan them.
-        dir.store(definition, pool)?;
+        dir.save_state(definition, pool)?;
     }
     // A job must avoid the hosts that its tasks have ruled out, and hosts that are drained (taken
     // out of service). Their names must be translated to the batch system's node names. Cache the
@@ -279,11 +279,12 @@ fn execute_plan(
             .get(number)
             .into_iter()
             .flat_map(|job| &job.excluded);
-        let names = BTreeSet::from_iter(excluded_by_tasks.chain(&pool.drained_hosts).cloned());
-        cached.take_if(|(cached_names, _)| *cached_names != names);
+        let excluded_hosts =
+            BTreeSet::from_iter(excluded_by_tasks.chain(&pool.drained_hosts).cloned());
+        cached.take_if(|(cached_hosts, _)| *cached_hosts != excluded_hosts);
         let (_, nodes) = cached.get_or_insert_with(|| {
-            let nodes = excluded_nodes(definition, &names);
-            (names, nodes)
+            let nodes = excluded_nodes(definition, &excluded_hosts);
+            (excluded_hosts, nodes)
         });
         let submitter = Submitter {
             parent,
@@ -293,7 +294,7 @@ fn execute_plan(
             unfinished: pool.jobs.keys().copied().collect(),
         };
         submit(&submitter, pool, *number);
-        dir.store(definition, pool)?;
+        dir.save_state(definition, pool)?;
     }
     for (numbers, should_kill) in [(&plan.cancel, false), (&plan.kill, true)] {
         let with_name = |number: &u64| Some((definition.job_name(*number), pool.jobs.get(number)?));

@@ -75,18 +75,19 @@ impl SiteLoad {
         pool.own_host = host_name();
         // Subtract the tasks that the jobs of other pools will run.
         let mut waiting = self.waiting.clone();
-        let others = self.pools.iter();
-        for (_, (other, jobs)) in others.filter(|(name, _)| **name != definition.name) {
-            jobs.subtract_covered_tasks(now, other, &mut waiting);
+        let other_pools = self.pools.iter();
+        for (_, (other, other_jobs)) in other_pools.filter(|(name, _)| **name != definition.name) {
+            other_jobs.subtract_covered_tasks(now, other, &mut waiting);
         }
-        let others = self.pools.iter();
-        let others = others.filter(|(name, _)| **name != definition.name);
-        let jobs: usize = others.map(|(_, (_, other))| other.jobs.len()).sum();
+        let other_pools = self.pools.iter();
+        let other_pools = other_pools.filter(|(name, _)| **name != definition.name);
+        let other_jobs: usize = other_pools.map(|(_, (_, other))| other.jobs.len()).sum();
         // This pool may only use the part of the site's job limit that other pools leave. With a
         // limit of 10 jobs and 7 jobs in other pools, it may have the workers of 3 jobs.
         let capped_definition = Definition {
             max_workers: self.jobs_max.map_or(definition.max_workers, |jobs_max| {
-                let jobs_left = jobs_max.saturating_sub(u32::try_from(jobs).unwrap_or(u32::MAX));
+                let jobs_left =
+                    jobs_max.saturating_sub(u32::try_from(other_jobs).unwrap_or(u32::MAX));
                 definition
                     .max_workers
                     .min(jobs_left.saturating_mul(definition.workers_per_job()))

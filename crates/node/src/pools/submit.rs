@@ -40,9 +40,9 @@ struct PreparedJob {
     /// The worker's credentials, as returned by `issue_identities`.
     identity: String,
     /// A short hash of the `muster` executable.
-    version: String,
+    program_hash: String,
     /// This host's CPU architecture, such as `x86_64`.
-    machine: String,
+    architecture: String,
 }
 
 impl Submitter<'_> {
@@ -56,7 +56,7 @@ impl Submitter<'_> {
         let mut stdout = String::new();
         let mut failure = None;
         let system = &self.definition.system;
-        for command in system.submit(&submission, &prepared.version) {
+        for command in system.submit(&submission, &prepared.program_hash) {
             let command_result = run_command(&command, &self.definition.environment);
             log += &describe(&command_result);
             match command_result.result() {
@@ -78,7 +78,7 @@ impl Submitter<'_> {
     }
 
     fn job_dir(&self, name: &str) -> PathBuf {
-        self.dir.job(self.definition, name)
+        self.dir.job_dir_of(self.definition, name)
     }
 
     fn submission<'a>(&'a self, job: &'a Job, prepared: &'a PreparedJob) -> JobSubmission<'a> {
@@ -90,7 +90,7 @@ impl Submitter<'_> {
             identity: &prepared.identity,
             excluded: &self.excluded,
             unfinished: &self.unfinished,
-            machine: &prepared.machine,
+            machine: &prepared.architecture,
         }
     }
 
@@ -116,10 +116,10 @@ impl Submitter<'_> {
         } else {
             self.ensure_program_copy()?
         };
-        let version = program.file_name().unwrap_or_default().to_string_lossy();
-        let version = version.trim_start_matches("muster-").to_owned();
+        let program_hash = program.file_name().unwrap_or_default().to_string_lossy();
+        let program_hash = program_hash.trim_start_matches("muster-").to_owned();
         let system = &definition.system;
-        let remote_paths = system.own_files(&version);
+        let remote_paths = system.own_files(&program_hash);
         let (program, identity) = match remote_paths {
             Some(remote_paths) => remote_paths,
             None => (
@@ -154,8 +154,8 @@ impl Submitter<'_> {
             files,
             script,
             identity,
-            version,
-            machine: rustix::system::uname()
+            program_hash,
+            architecture: rustix::system::uname()
                 .machine()
                 .to_string_lossy()
                 .into_owned(),
@@ -193,7 +193,7 @@ impl Submitter<'_> {
             let program = self
                 .dir
                 .job_files_dir(self.definition)
-                .join(format!("muster-{}", prepared.version));
+                .join(format!("muster-{}", prepared.program_hash));
             let link = job_dir.join("muster");
             fs::remove_file(&link).ok();
             fs::hard_link(&program, &link).or_else(|_| fs::copy(&program, &link).map(drop))?;
@@ -251,7 +251,7 @@ impl Submitter<'_> {
             .or(self.definition.time_limit_ms)
             .unwrap_or(UNLIMITED_MS);
         let lifetime = Duration::from_millis(self.definition.queue_time_ms + run_time_ms);
-        let parent = [self.parent.near_address()];
+        let parent = [self.parent.local_address()];
         Ok(keys.issue_for(&peer, lifetime, &parent)?)
     }
 
@@ -272,24 +272,25 @@ impl Submitter<'_> {
     /// Returns the path of a copy of this executable that jobs can access and that survives an
     /// upgrade. Creates the copy if needed.
     fn ensure_program_copy(&self) -> Result<PathBuf, CommandError> {
-        static VERSION: OnceLock<String> = OnceLock::new();
+        static PROGRAM_HASH: OnceLock<String> = OnceLock::new();
         let executable = Path::new("/proc/self/exe");
-        if VERSION.get().is_none() {
+        if PROGRAM_HASH.get().is_none() {
             let contents =
                 fs::read(executable).map_err(|source| FileError::new(executable, source))?;
-            let version = blake3::hash(&contents).to_hex()[..12].to_owned();
+            let program_hash = blake3::hash(&contents).to_hex()[..12].to_owned();
             // Ignore the error, which means that another pool's thread set the same value first.
-            VERSION.set(version).ok();
+            PROGRAM_HASH.set(program_hash).ok();
         }
-        let version = VERSION.get().map_or("", String::as_str);
+        let program_hash = PROGRAM_HASH.get().map_or("", String::as_str);
         let path = self
             .dir
             .job_files_dir(self.definition)
-            .join(format!("muster-{version}"));
+            .join(format!("muster-{program_hash}"));
         if !path.exists() {
-            let copy = self
-                .program_dir()
-                .map_or_else(|| path.clone(), |dir| dir.join(format!("muster-{version}")));
+            let copy = self.program_dir().map_or_else(
+                || path.clone(),
+                |dir| dir.join(format!("muster-{program_hash}")),
+            );
             copy_program(executable, &copy).map_err(|source| FileError::new(&copy, source))?;
             if copy != path {
                 // Remove a dangling link to a purged copy.
@@ -303,18 +304,18 @@ impl Submitter<'_> {
 }
 
 /// Translates the names of hosts that a job must avoid into the batch system's node names.
-pub fn excluded_nodes(definition: &Definition, drained: &BTreeSet<String>) -> Vec<String> {
+pub fn excluded_nodes(definition: &Definition, hosts: &BTreeSet<String>) -> Vec<String> {
     let is_plain = |name: &&String| {
         let mut letters = name.chars();
         letters.all(|c| c.is_ascii_alphanumeric() || ".-_".contains(c))
     };
-    let drained: Vec<String> = drained.iter().filter(is_plain).cloned().collect();
+    let hosts: Vec<String> = hosts.iter().filter(is_plain).cloned().collect();
     let command = definition
         .system
         .nodes(definition)
-        .filter(|_| !drained.is_empty());
+        .filter(|_| !hosts.is_empty());
     let Some(command) = command else {
-        return drained;
+        return hosts;
     };
     let command_result = run_command(&command, &definition.environment);
     // If the query fails, exclude nothing, because a job that excludes an unknown host is refused.
@@ -323,8 +324,8 @@ pub fn excluded_nodes(definition: &Definition, drained: &BTreeSet<String>) -> Ve
         .unwrap_or_default()
         .split_whitespace();
     let short = |name: &str| name.split('.').next().map(str::to_lowercase);
-    let is_drained = |node: &&str| drained.iter().any(|host| short(host) == short(node));
-    let nodes: BTreeSet<&str> = nodes.filter(is_drained).collect();
+    let is_excluded = |node: &&str| hosts.iter().any(|host| short(host) == short(node));
+    let nodes: BTreeSet<&str> = nodes.filter(is_excluded).collect();
     nodes.into_iter().map(str::to_owned).collect()
 }
 

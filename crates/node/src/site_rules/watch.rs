@@ -16,7 +16,7 @@ use crate::daemon::ForemanRules;
 #[derive(Clone, Debug)]
 pub struct RulesWatch {
     state_dir: PathBuf,
-    weights: Vec<(String, Weight)>,
+    command_line_weights: Vec<(String, Weight)>,
     file: RulesFile,
     /// The error from the last read of the rules file, if it failed.
     error: Option<String>,
@@ -37,7 +37,7 @@ impl RulesWatch {
             .map_err(|error| BadRules(format!("the drains in {}: {error}", state_dir.display())))?;
         let mut watch = RulesWatch {
             state_dir,
-            weights,
+            command_line_weights: weights,
             file,
             error: None,
             current: ForemanRules::default(),
@@ -70,8 +70,12 @@ impl RulesWatch {
 
     /// Recomputes the rules that apply now, and returns whether they have changed.
     fn update(&mut self) -> bool {
-        self.file.weights.extend(self.weights.iter().cloned());
-        let mut rules = self.file.now(StopOrder::read(&self.state_dir).as_ref());
+        self.file
+            .weights
+            .extend(self.command_line_weights.iter().cloned());
+        let mut rules = self
+            .file
+            .current_rules(StopOrder::read(&self.state_dir).as_ref());
         rules.site.drains =
             drains::read(&self.state_dir).unwrap_or_else(|_| self.current.site.drains.clone());
         rules.site.is_outdated = self.error.is_some();

@@ -28,7 +28,7 @@ pub struct Gpus {
     variables: Vec<(&'static str, Vec<String>)>,
     /// The variables of `RELATIVE_TO_ROCR` that the worker inherited. For a task with two GPUs,
     /// each is set to `0,1`.
-    relative: Vec<&'static str>,
+    relative_variables: Vec<&'static str>,
 }
 
 impl Gpus {
@@ -38,8 +38,8 @@ impl Gpus {
     /// `requested` is the number that the user asked for, if any. It cannot exceed the job's
     /// allocation.
     pub fn detect(grant: &Grant, requested: Option<u32>) -> Gpus {
-        let devices = Path::new("/dev");
-        let all = Gpus::discover(&variable, devices, None);
+        let dev_dir = Path::new("/dev");
+        let all = Gpus::discover(&variable, dev_dir, None);
         if let Some(group) = variable(GROUP_VARIABLE)
             && all.count() > 0
         {
@@ -52,7 +52,7 @@ impl Gpus {
             // The batch system grants a number of GPUs without naming them, so lock devices that no
             // other worker on the node has taken.
             let requested = requested.unwrap_or_else(|| Gpus::count_usable(grant));
-            let device_count = Gpus::discover(&|_| None, devices, None).count();
+            let device_count = Gpus::discover(&|_| None, dev_dir, None).count();
             return all
                 .with_count(if device_count == 0 {
                     DEVICES_MAX
@@ -64,7 +64,7 @@ impl Gpus {
         let visible = Gpus::visible(grant);
         let own_indices = grant.gpu_range(visible.count());
         if requested > Some(own_indices.len() as u32) {
-            return Gpus::discover(&variable, devices, requested);
+            return Gpus::discover(&variable, dev_dir, requested);
         }
         visible.select(&Vec::from_iter(
             own_indices.take(requested.unwrap_or(u32::MAX) as usize),
@@ -93,9 +93,9 @@ impl Gpus {
         self.select(&Vec::from_iter(free.take(requested as usize)))
     }
 
-    fn select(mut self, positions: &[u32]) -> Gpus {
+    fn select(mut self, indices: &[u32]) -> Gpus {
         for (_, names) in &mut self.variables {
-            *names = positions
+            *names = indices
                 .iter()
                 .filter_map(|index| names.get(*index as usize).cloned())
                 .collect();
@@ -131,15 +131,15 @@ impl Gpus {
         names.iter().map(node_of).collect()
     }
 
-    /// Finds the GPUs in the environment variables, or else counts the device files in `devices`.
+    /// Finds the GPUs in the environment variables, or else counts the device files in `dev_dir`.
     fn discover(
         variable: &impl Fn(&str) -> Option<String>,
-        devices: &Path,
+        dev_dir: &Path,
         requested: Option<u32>,
     ) -> Gpus {
         let (nvidia_count, has_amd) = (
-            count_devices(devices, "nvidia"),
-            devices.join("kfd").exists(),
+            count_devices(dev_dir, "nvidia"),
+            dev_dir.join("kfd").exists(),
         );
         // Whether `nvidia-smi` is in `PATH`.
         let has_nvidia_program = || {
@@ -165,7 +165,7 @@ impl Gpus {
                 .with_count(requested.map_or(listed_count, |requested| requested.min(limit)));
         }
         let (names, device_count): (&[&str], _) = match (is_amd, nvidia_count) {
-            (true, _) => (&[ROCR], count_devices(&devices.join("dri"), "renderD")),
+            (true, _) => (&[ROCR], count_devices(&dev_dir.join("dri"), "renderD")),
             (false, 0) => (&[CUDA, ROCR], 0),
             (false, _) => (&[CUDA], nvidia_count),
         };
@@ -193,14 +193,14 @@ impl Gpus {
         match variable(ROCR).map(|value| (ROCR, parse_device_list(&value))) {
             Some(rocr) if is_amd => Gpus {
                 variables: vec![rocr],
-                relative: RELATIVE_TO_ROCR
+                relative_variables: RELATIVE_TO_ROCR
                     .into_iter()
                     .filter(|name| variable(name).is_some())
                     .collect(),
             },
             rocr => Gpus {
                 variables: cuda.into_iter().chain(rocr).collect(),
-                relative: Vec::new(),
+                relative_variables: Vec::new(),
             },
         }
     }
@@ -225,13 +225,13 @@ impl Gpus {
     }
 
     /// Returns the environment variables that restrict a program to the GPUs at the indices
-    /// `devices`.
-    pub(super) fn environment(&self, devices: &[u32]) -> Vec<(&'static str, String)> {
-        if devices.is_empty() {
+    /// `indices`.
+    pub(super) fn environment(&self, indices: &[u32]) -> Vec<(&'static str, String)> {
+        if indices.is_empty() {
             return Vec::new();
         }
         let named = self.variables.iter().map(|(variable, names)| {
-            let names = devices
+            let names = indices
                 .iter()
                 .filter_map(|device| names.get(*device as usize));
             (
@@ -240,10 +240,10 @@ impl Gpus {
             )
         });
         let from_zero =
-            Vec::from_iter((0..devices.len()).map(|number| number.to_string())).join(",");
+            Vec::from_iter((0..indices.len()).map(|number| number.to_string())).join(",");
         named
             .chain(
-                self.relative
+                self.relative_variables
                     .iter()
                     .map(|variable| (*variable, from_zero.clone())),
             )

@@ -53,7 +53,7 @@ pub(super) struct SlotTask {
 struct SupervisorConnection {
     stream: UnixStream,
     /// Identifies the fork server, the process that forked this supervisor.
-    server: u32,
+    fork_server_id: u32,
     confinement: Confinement,
     /// Whether the supervisor has a user namespace only to mount an overlay.
     is_for_overlay: bool,
@@ -119,10 +119,15 @@ impl SlotTask {
                 Ok(Ok(())) => {}
                 Ok(Err(RunnerGone)) => return,
                 Err(error) => {
-                    let Some(SupervisorConnection { runs, server, .. }) = supervisor.take() else {
+                    let Some(SupervisorConnection {
+                        runs,
+                        fork_server_id,
+                        ..
+                    }) = supervisor.take()
+                    else {
                         continue;
                     };
-                    let loss = self.diagnose_supervisor_death(server).await;
+                    let loss = self.diagnose_supervisor_death(fork_server_id).await;
                     tracing::warn!(slot = self.number, lost = runs.len(), %loss, %error, "a slot supervisor died");
                     if self.report_lost(runs, loss).await.is_err() {
                         return;
@@ -141,14 +146,14 @@ impl SlotTask {
         let namespace = self.namespace_for(&request);
         let namespace = namespace.unwrap_or(UserNamespace::AsConfigured);
         match self.connect(namespace).await {
-            Ok((stream, server, confinement)) => {
+            Ok((stream, fork_server_id, confinement)) => {
                 self.confinements.record(namespace, confinement);
                 // A supervisor keeps copies of inputs for later runs. A new supervisor removes its
                 // predecessor's copies, so report that they now take 0 bytes.
                 self.report_copy_bytes(0).await;
                 let connection = supervisor.insert(SupervisorConnection {
                     stream,
-                    server,
+                    fork_server_id,
                     confinement,
                     is_for_overlay: namespace == UserNamespace::ForOverlay
                         && confinement == Confinement::UserNamespace,
@@ -305,11 +310,11 @@ impl SlotTask {
 
     /// Determines why a supervisor died: `DiskFull` or `HostFault` if the host has a problem, and
     /// otherwise `WorkerFault`, which the task may have caused.
-    async fn diagnose_supervisor_death(&self, server: u32) -> Loss {
+    async fn diagnose_supervisor_death(&self, fork_server_id: u32) -> Loss {
         let fork_server = Arc::clone(&self.fork_server);
         match self
             .threads
-            .run(move || fork_server.check_host(server))
+            .run(move || fork_server.check_host(fork_server_id))
             .await
             .unwrap_or(Ok(()))
         {

@@ -149,7 +149,7 @@ async fn malformed_request_resets_its_stream_but_not_the_connection() {
         // A request starts with its length in four bytes. The first two requests are too long.
         u32::MAX.to_le_bytes().to_vec(),
         oversized_request,
-        // An unknown kind of request.
+        // A request whose body is junk.
         vec![4, 0, 0, 0, 9, 9, 9, 9],
         // A list that claims to have `u32::MAX` entries.
         vec![6, 0, 0, 0, 0, 0xff, 0xff, 0xff, 0xff, 0x0f],

@@ -143,13 +143,13 @@ async fn check_route(route: Route) {
         FirewallRule::CorruptTcp(offset),
     ] {
         let contents = pattern(1, (4 << 20) + rng.below(100_000) as usize);
-        let expected = match rule {
+        let tcp_bytes_min = match rule {
             FirewallRule::CutTcp(offset) | FirewallRule::CorruptTcp(offset) => offset,
             _ => contents.len(),
         };
         let tcp_bytes = transfer(route, rule, &contents).await;
         assert!(
-            tcp_bytes >= expected,
+            tcp_bytes >= tcp_bytes_min,
             "{rule:?}: {tcp_bytes} bytes over TCP"
         );
     }
@@ -217,7 +217,7 @@ async fn transfer(route: Route, rule: FirewallRule, contents: &[u8]) -> usize {
         fs::read(received).expect("the file exists") == contents,
         "{rule:?}"
     );
-    firewall.stream_bytes.load(Relaxed)
+    firewall.tcp_stream_bytes.load(Relaxed)
 }
 
 async fn connect(world: &World, address: SocketAddr) -> Client {
@@ -236,7 +236,7 @@ async fn connect(world: &World, address: SocketAddr) -> Client {
 
 struct Firewall {
     address: SocketAddr,
-    stream_bytes: Arc<AtomicUsize>,
+    tcp_stream_bytes: Arc<AtomicUsize>,
     _udp: Option<UdpProxy>,
     _tcp: Tasks,
 }
@@ -266,7 +266,7 @@ impl Firewall {
         });
         Firewall {
             address: udp.address(),
-            stream_bytes,
+            tcp_stream_bytes: stream_bytes,
             _udp: (rule != FirewallRule::NoUdp).then_some(udp),
             _tcp: tcp,
         }

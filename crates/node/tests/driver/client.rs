@@ -246,11 +246,11 @@ async fn files_are_uploaded_and_downloaded() {
 #[tokio::test]
 async fn connecting_to_a_non_master_fails_immediately() {
     let world = World::new();
-    let plan = NodeOptions {
+    let options = NodeOptions {
         listens_at: Some(free_address()),
         ..NodeOptions::default()
     };
-    let foreman = world.node(Role::Foreman, "f", plan);
+    let foreman = world.node(Role::Foreman, "f", options);
     let result = Client::connect(client_options(&world, &foreman)).await;
     let Err(ClientError::Unreachable { source, .. }) = result else {
         panic!("{result:?}");
@@ -293,11 +293,11 @@ async fn connect(world: &World, master: &Node) -> Client {
 async fn restart(world: &World, master: Node) -> Node {
     let address = master.address;
     master.stop().await;
-    let plan = NodeOptions {
+    let options = NodeOptions {
         listens_at: address,
         ..NodeOptions::default()
     };
-    world.node(Role::Master, "m", plan)
+    world.node(Role::Master, "m", options)
 }
 
 async fn expect_submit(master: &mut Node, link: LinkId) -> Submit {

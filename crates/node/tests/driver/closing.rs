@@ -44,7 +44,7 @@ async fn a_closed_link_outlasts_a_short_outage() {
     sleep(OUTAGE).await;
     pair.proxy.restore();
 
-    assert_eq!(pair.user.frame().await, parent_frame(1));
+    assert_eq!(pair.user.next_frame().await, parent_frame(1));
 }
 
 #[tokio::test]
@@ -120,7 +120,7 @@ impl SlowPair {
         let (link, gate) = (self.link, Gate::Now);
         let outputs = frames.map(|frame| Output::Send { link, frame, gate });
         self.master.emit(outputs.collect()).await;
-        assert_eq!(self.user.frame().await, parent_frame(0));
+        assert_eq!(self.user.next_frame().await, parent_frame(0));
     }
 
     async fn close(&mut self) {
@@ -132,6 +132,6 @@ impl SlowPair {
 
 async fn read_frames(user: &mut RawConnection) {
     for _ in 0..FRAMES {
-        assert!(user.frame().await == large_frame());
+        assert!(user.next_frame().await == large_frame());
     }
 }

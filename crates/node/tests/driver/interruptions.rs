@@ -80,11 +80,11 @@ async fn a_receiver_that_dies_in_the_last_percent_resumes_there() {
 
 /// Starts a master that fetches the file from the worker `relay`.
 async fn start_receiver(world: &World, name: &str, digest: Digest) -> (Node, RawConnection) {
-    let plan = NodeOptions {
+    let options = NodeOptions {
         listens_at: Some(free_address()),
         ..NodeOptions::default()
     };
-    let mut receiver = world.node(Role::Master, name, plan);
+    let mut receiver = world.node(Role::Master, name, options);
     let control = world.connect_raw(Role::Worker, "relay", &receiver).await;
     let (link, ..) = receiver.expect_link_up().await;
     start_fetch(&receiver, link, digest, FILE_BYTES as usize).await;

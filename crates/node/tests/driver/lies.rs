@@ -196,24 +196,24 @@ async fn no_wrong_contents_get_into_a_store() {
     let mut master = world.master();
     // Connect the hostile peer as a worker, so that the master can fetch from it.
     let control = world.connect_raw(Role::Worker, "liar", &master).await;
-    let (to_liar, ..) = master.expect_link_up().await;
+    let (to_hostile_peer, ..) = master.expect_link_up().await;
     let bulk = world
         .dial(Role::Worker, "liar", &master, LinkKind::Bulk)
         .await;
-    let liar = HostilePeer::new(world.dir.path());
+    let hostile_peer = HostilePeer::new(world.dir.path());
     for (n, (case, bytes, corrupt, end)) in BAD_REPLIES.into_iter().enumerate() {
         // Use different contents for each case, so that no case resumes another's partial download.
         let contents = pattern(n + 2, bytes);
-        let wanted = store_bytes(&liar.store, &contents);
+        let wanted = store_bytes(&hostile_peer.store, &contents);
         let fetch = || Output::Fetch {
-            link: to_liar,
+            link: to_hostile_peer,
             digest: wanted,
             bytes: bytes as u64,
             urgency: Urgency::Staging,
         };
         master.emit(vec![fetch()]).await;
-        let fetch_ended = expect_fetch_result(&mut master, to_liar, wanted, case, end);
-        liar.answer(&bulk, corrupt, fetch_ended).await;
+        let fetch_ended = expect_fetch_result(&mut master, to_hostile_peer, wanted, case, end);
+        hostile_peer.answer(&bulk, corrupt, fetch_ended).await;
         let stored_size = master.store.contains(wanted);
         assert_eq!(stored_size.is_some(), end == FetchResult::Stored, "{case}");
         for stored in master.store.list() {
@@ -230,9 +230,14 @@ async fn no_wrong_contents_get_into_a_store() {
         );
         // Check that a correct reply is still accepted afterwards.
         master.emit(vec![fetch()]).await;
-        let fetch_ended =
-            expect_fetch_result(&mut master, to_liar, wanted, case, FetchResult::Stored);
-        liar.answer(&bulk, |_| {}, fetch_ended).await;
+        let fetch_ended = expect_fetch_result(
+            &mut master,
+            to_hostile_peer,
+            wanted,
+            case,
+            FetchResult::Stored,
+        );
+        hostile_peer.answer(&bulk, |_| {}, fetch_ended).await;
         assert_eq!(master.store.contains(wanted), Some(bytes as u64), "{case}");
         protected.assert_untouched(case);
     }

@@ -84,7 +84,7 @@ async fn a_frame_that_waits_for_a_record_is_sent_when_the_record_is_durable() {
         parent_frame(9),
         "frames without a gate do not wait for the journal"
     );
-    while count_status_notes(&master, &mut worker, to_worker, to_master).await == 0 {}
+    while count_status_warnings(&master, &mut worker, to_worker, to_master).await == 0 {}
     commit_results.send(Ok(())).expect("the journal is running");
     assert_eq!(worker.expect_frame(to_master).await, parent_frame(1));
     assert_eq!(worker.expect_frame(to_master).await, parent_frame(2));
@@ -116,13 +116,13 @@ async fn submit_is_refused_while_the_journal_fails() {
     commit_results
         .send(Err("the disk is full".to_owned()))
         .expect("the journal is running");
-    while count_status_notes(&master, &mut worker, to_worker, to_master).await == 0 {}
+    while count_status_warnings(&master, &mut worker, to_worker, to_master).await == 0 {}
     user.sends(&encoded(&submit(3))).await;
     let refused = Submitted {
         sequence: 3,
         result: Err(SubmitRefusal::NoSpace),
     };
-    assert_eq!(user.frame().await, Frame::from(refused));
+    assert_eq!(user.next_frame().await, Frame::from(refused));
     user.sends(&encoded(&submit(2))).await;
     assert_eq!(
         master.expect_frame(to_user).await,
@@ -130,7 +130,7 @@ async fn submit_is_refused_while_the_journal_fails() {
         "an accepted submit that is resent reaches the state machine"
     );
     commit_results.send(Ok(())).expect("the journal is running");
-    while count_status_notes(&master, &mut worker, to_worker, to_master).await > 0 {}
+    while count_status_warnings(&master, &mut worker, to_worker, to_master).await > 0 {}
     user.sends(&encoded(&submit(3))).await;
     assert_eq!(master.expect_frame(to_user).await, submit(3));
     master.stop().await;
@@ -170,7 +170,7 @@ async fn duplicate_worker_name_is_refused() {
     let reason = second.closed().await;
     assert_eq!(reason, CloseReason::Closed(CloseCode::NameTaken));
     master.sends(old, parent_frame(1)).await;
-    assert_eq!(first.frame().await, parent_frame(1));
+    assert_eq!(first.next_frame().await, parent_frame(1));
     drop(first);
     master.expect_link_down(old).await;
     world.connect_raw(Role::Worker, "w", &master).await;
@@ -189,7 +189,7 @@ async fn one_user_can_have_several_links() {
     let (second_link, ..) = master.expect_link_up().await;
     assert_ne!(first_link, second_link);
     master.sends(first_link, parent_frame(1)).await;
-    assert_eq!(first.frame().await, parent_frame(1));
+    assert_eq!(first.next_frame().await, parent_frame(1));
 }
 
 #[tokio::test]
@@ -302,7 +302,7 @@ async fn a_peer_that_does_not_read_is_closed_and_others_are_not() {
         for n in 0..80 {
             master.sends(slow_link, large_frame()).await;
             master.sends(good_link, parent_frame(n)).await;
-            assert_eq!(good.frame().await, parent_frame(n));
+            assert_eq!(good.next_frame().await, parent_frame(n));
         }
     };
     // Wait for the close reason during the flood, because quinn overwrites it if a stateless reset
@@ -311,7 +311,7 @@ async fn a_peer_that_does_not_read_is_closed_and_others_are_not() {
     assert_eq!(reason, CloseReason::Closed(CloseCode::Slow));
     master.expect_link_down(slow_link).await;
     master.sends(good_link, parent_frame(80)).await;
-    assert_eq!(good.frame().await, parent_frame(80));
+    assert_eq!(good.next_frame().await, parent_frame(80));
 }
 
 #[tokio::test]
@@ -336,7 +336,7 @@ async fn driver_adds_memory_and_traffic_to_status() {
         ..StatusReply::default()
     };
     master.sends(to_user, reply.into()).await;
-    let Frame::StatusReply(reply) = user.frame().await else {
+    let Frame::StatusReply(reply) = user.next_frame().await else {
         panic!("no status");
     };
     assert!(reply.rss_bytes > 1 << 20);
@@ -375,9 +375,14 @@ async fn pending_fetch_ends_when_its_link_closes() {
 
 /// Returns the number of warnings (notes) in the master's status, which is non-zero while its
 /// journal is failing.
-async fn count_status_notes(master: &Node, worker: &mut Node, down: LinkId, up: LinkId) -> usize {
-    master.sends(down, StatusReply::default().into()).await;
-    match worker.expect_frame(up).await {
+async fn count_status_warnings(
+    master: &Node,
+    worker: &mut Node,
+    to_worker: LinkId,
+    to_master: LinkId,
+) -> usize {
+    master.sends(to_worker, StatusReply::default().into()).await;
+    match worker.expect_frame(to_master).await {
         Frame::StatusReply(reply) => reply.notes.len(),
         other => panic!("expected StatusReply, got {other:?}"),
     }
@@ -390,17 +395,17 @@ fn start_master_with_manual_journal(
 ) -> (Node, mpsc::Sender<CommitResult>, mpsc::Receiver<Vec<u8>>) {
     let (commit_results, permits) = mpsc::channel();
     let (written, committed) = mpsc::channel();
-    let plan = NodeOptions {
+    let options = NodeOptions {
         listens_at: Some(free_address()),
-        log: Some(Box::new(ManualJournal {
+        journal: Some(Box::new(ManualJournal {
             batch: Vec::new(),
-            permits,
-            written,
+            commit_results: permits,
+            committed_bytes: written,
         })),
         ..NodeOptions::default()
     };
     (
-        world.node(Role::Master, "m", plan),
+        world.node(Role::Master, "m", options),
         commit_results,
         committed,
     )
@@ -411,8 +416,8 @@ type CommitResult = Result<(), String>;
 /// A journal that blocks each commit until the test supplies its result.
 struct ManualJournal {
     batch: Vec<u8>,
-    permits: mpsc::Receiver<CommitResult>,
-    written: mpsc::Sender<Vec<u8>>,
+    commit_results: mpsc::Receiver<CommitResult>,
+    committed_bytes: mpsc::Sender<Vec<u8>>,
 }
 
 impl JournalBackend for ManualJournal {
@@ -425,8 +430,10 @@ impl JournalBackend for ManualJournal {
     }
 
     fn commit(&mut self) -> Result<(), String> {
-        self.permits.recv().unwrap_or(Ok(()))?;
-        self.written.send(std::mem::take(&mut self.batch)).ok();
+        self.commit_results.recv().unwrap_or(Ok(()))?;
+        self.committed_bytes
+            .send(std::mem::take(&mut self.batch))
+            .ok();
         Ok(())
     }
 

@@ -112,7 +112,7 @@ pub struct Node {
 pub struct NodeOptions {
     pub listens_at: Option<SocketAddr>,
     pub parent: Option<SocketAddr>,
-    pub log: Option<Box<dyn JournalBackend>>,
+    pub journal: Option<Box<dyn JournalBackend>>,
 }
 
 impl World {
@@ -156,14 +156,14 @@ impl World {
         )
     }
 
-    pub fn node(&self, role: Role, name: &str, plan: NodeOptions) -> Node {
+    pub fn node(&self, role: Role, name: &str, options: NodeOptions) -> Node {
         let credentials = self.credentials(role, name);
         let relations = [
             (Role::Foreman, Relation::Child),
             (Role::Worker, Relation::Child),
             (Role::User, Relation::User),
         ];
-        let acceptor = plan.listens_at.map(|address| Acceptor {
+        let acceptor = options.listens_at.map(|address| Acceptor {
             owner: None,
             listener: listen(address, &credentials, &relations.map(|(role, _)| role))
                 .expect("a listener"),
@@ -181,10 +181,11 @@ impl World {
             link_rate: None,
             clock: Clock::start(),
             credentials,
-            journal: plan.log.map(|log| (log, Lsn(1))),
+            journal: options.journal.map(|log| (log, Lsn(1))),
             store: StoreHandle::start(Arc::clone(&store)).expect("a store thread"),
             parents: Parents::fixed(Vec::from_iter(
-                plan.parent
+                options
+                    .parent
                     .map(|address| Parent::at(address, &[Role::Master, Role::Foreman])),
             )),
             observer: None,
@@ -254,7 +255,7 @@ impl World {
             sending,
             receiving,
         };
-        assert!(matches!(raw.frame().await, Frame::Hello(_)));
+        assert!(matches!(raw.next_frame().await, Frame::Hello(_)));
         raw
     }
 
@@ -348,7 +349,7 @@ impl RawConnection {
         self.sending.write_all(bytes).await.expect("written");
     }
 
-    pub async fn frame(&mut self) -> Frame {
+    pub async fn next_frame(&mut self) -> Frame {
         loop {
             // Skip `Addresses` frames, which the driver sends on its own.
             let frame = self.any_frame().await;

@@ -136,7 +136,7 @@ impl Definition {
 
     /// Returns the values of these options, written as `--name=V`, `--name V`, `-n V` or, for Slurm and PBS, `-nV`.
     pub(super) fn option_values<'a>(&'a self, names: &[&str]) -> impl Iterator<Item = &'a str> {
-        let has_short_options = self.system.has_joined_options();
+        let allows_joined_value = self.system.has_joined_options();
         self.options
             .iter()
             .enumerate()
@@ -144,7 +144,7 @@ impl Definition {
                 names.iter().find_map(|name| match arg.strip_prefix(name)? {
                     "" => Some(self.options.get(index + 1).map_or("", String::as_str)),
                     rest if name.starts_with("--") => rest.strip_prefix('='),
-                    rest => has_short_options.then_some(rest),
+                    rest => allows_joined_value.then_some(rest),
                 })
             })
     }

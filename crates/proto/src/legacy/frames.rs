@@ -55,7 +55,7 @@ pub(crate) fn plain_schema(frame: &Frame) -> u16 {
 pub(crate) fn encode(frame: &Frame, version: u16, bytes: &mut Vec<u8>) -> (FrameKind, u16) {
     let is_v1 = version < LAST_VERSION;
     // First replace a frame that version 8 lacks.
-    let replacement = substitute_for_v8(frame).or_else(|| super::v9::substitute(frame));
+    let replacement = substitute_for_v8(frame).or_else(|| super::v9::replace_unknown_frame(frame));
     // Then, for version 1, replace a frame that only version 8 has. `Revise` is the only frame that
     // takes both steps: it has just become a `Recall`, which version 1 lacks too.
     let replacement = substitute_for_v1(replacement.as_ref().unwrap_or(frame))

@@ -192,7 +192,7 @@ fn to_v8_failure(failure: &Failure) -> Failure {
     } else if let Failure::OutputGone(_, name) = failure {
         Failure::InputMissing(name.clone())
     } else {
-        super::v9::earlier_failure(failure).unwrap_or_else(|| failure.clone())
+        super::v9::downgrade_failure(failure).unwrap_or_else(|| failure.clone())
     }
 }
 

@@ -311,10 +311,10 @@ fn to_legacy_inputs(
     inputs: &[model::InputFile],
     software: Option<&model::InputFile>,
 ) -> Vec<InputFile> {
-    let input = |input: &model::InputFile, form| InputFile {
+    let input = |input: &model::InputFile, legacy_kind| InputFile {
         name: input.name.clone(),
         file: input.file,
-        form,
+        form: legacy_kind,
     };
     let to_legacy_kind = |kind| match kind {
         model::InputKind::Data => InputKind::Data,

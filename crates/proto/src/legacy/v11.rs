@@ -7,12 +7,12 @@ use crate::wire::Frame;
 use crate::wire::{Recall, Started};
 
 /// The failure that peers up to version 11 get instead of [`Failure::Overlapped`].
-pub(super) const OVERLAPPED: Failure = Failure::LostTooOften;
+pub(super) const OVERLAPPED_SUBSTITUTE: Failure = Failure::LostTooOften;
 
 /// Returns a replacement for `frame` if it uses anything added in version 12, and otherwise `None`.
 pub(crate) fn earlier_frame(frame: &Frame) -> Option<Frame> {
     let has_overlapped = |report: &AttemptReport| matches!(&report.end, AttemptEnd::Ran(ran) if ran.has_overlapped());
-    let given_up = OutcomeKind::GivenUp(Failure::Overlapped);
+    let overlap_outcome = OutcomeKind::GivenUp(Failure::Overlapped);
     if let Frame::Reports(frame) = frame
         && frame.reports.iter().any(has_overlapped)
     {
@@ -21,7 +21,7 @@ pub(crate) fn earlier_frame(frame: &Frame) -> Option<Frame> {
             if let AttemptEnd::Ran(ran) = &mut report.end
                 && ran.has_overlapped()
             {
-                Arc::make_mut(ran).result = Err(OVERLAPPED);
+                Arc::make_mut(ran).result = Err(OVERLAPPED_SUBSTITUTE);
             }
         }
         Some(frame.into())
@@ -29,24 +29,24 @@ pub(crate) fn earlier_frame(frame: &Frame) -> Option<Frame> {
         && frame
             .outcomes
             .iter()
-            .any(|outcome| outcome.kind == given_up)
+            .any(|outcome| outcome.kind == overlap_outcome)
     {
         let mut frame = frame.clone();
         for outcome in frame
             .outcomes
             .iter_mut()
-            .filter(|outcome| outcome.kind == given_up)
+            .filter(|outcome| outcome.kind == overlap_outcome)
         {
-            outcome.kind = OutcomeKind::GivenUp(OVERLAPPED);
+            outcome.kind = OutcomeKind::GivenUp(OVERLAPPED_SUBSTITUTE);
         }
         Some(frame.into())
     } else {
-        substitute(frame)
+        replace_unknown_frame(frame)
     }
 }
 
 /// Maps a daemon-to-daemon frame added in version 12 to its closest older equivalent.
-pub(super) fn substitute(frame: &Frame) -> Option<Frame> {
+pub(super) fn replace_unknown_frame(frame: &Frame) -> Option<Frame> {
     if let Frame::Revise(frame) = frame {
         return Some(
             Recall {

@@ -28,7 +28,7 @@ pub(crate) fn earlier_frame(frame: &Frame) -> Option<Frame> {
             match &mut outcome.kind {
                 OutcomeKind::Ran { ran: run, .. } => downgrade_result(run),
                 OutcomeKind::GivenUp(failure) => {
-                    if let Some(earlier) = earlier_failure(failure) {
+                    if let Some(earlier) = downgrade_failure(failure) {
                         *failure = earlier;
                     }
                 }
@@ -42,25 +42,25 @@ pub(crate) fn earlier_frame(frame: &Frame) -> Option<Frame> {
         let (sequence, result) = (frame.sequence, Err(SubmitRefusal::MissingFile));
         Some(Submitted { sequence, result }.into())
     } else {
-        substitute(frame)
+        replace_unknown_frame(frame)
     }
 }
 
 /// Returns a harmless replacement for a frame that only version 10 and later can read.
-pub(super) fn substitute(frame: &Frame) -> Option<Frame> {
+pub(super) fn replace_unknown_frame(frame: &Frame) -> Option<Frame> {
     let master = if let Frame::Backlog(frame) = frame {
         frame.master
     } else if let Frame::JobEnded(frame) = frame {
         frame.master
     } else {
-        return substitute_for_data(frame).or_else(|| super::v11::substitute(frame));
+        return replace_site_data_frame(frame).or_else(|| super::v11::replace_unknown_frame(frame));
     };
     // An empty `Started` frame is a no-op.
     let attempts = Vec::new();
     Some(Started { master, attempts }.into())
 }
 
-fn substitute_for_data(frame: &Frame) -> Option<Frame> {
+fn replace_site_data_frame(frame: &Frame) -> Option<Frame> {
     if let Frame::WriteData(write) = frame {
         // Version 9 has no `WriteData`. Ask for the output of a nonexistent task instead, so that
         // the foreman replies "not found".
@@ -98,9 +98,9 @@ fn downgrade_reason(reason: DataUnavailable) -> Option<DataUnavailable> {
 }
 
 /// Maps a failure added after version 9 to its closest version 9 equivalent.
-pub(super) fn earlier_failure(failure: &Failure) -> Option<Failure> {
+pub(super) fn downgrade_failure(failure: &Failure) -> Option<Failure> {
     if *failure == Failure::Overlapped {
-        return Some(super::v11::OVERLAPPED);
+        return Some(super::v11::OVERLAPPED_SUBSTITUTE);
     }
     if let Failure::OutlastsJobs(job) = failure {
         let hit_time_limit = job.cause == JobEndCause::TimeLimit;
@@ -119,7 +119,7 @@ pub(super) fn earlier_failure(failure: &Failure) -> Option<Failure> {
 }
 
 fn downgrade_result(run: &mut Arc<RunResult>) {
-    if let Some(earlier) = run.result.as_ref().err().and_then(earlier_failure) {
+    if let Some(earlier) = run.result.as_ref().err().and_then(downgrade_failure) {
         Arc::make_mut(run).result = Err(earlier);
     }
 }

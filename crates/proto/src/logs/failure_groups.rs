@@ -78,11 +78,13 @@ impl FailureGroups {
             }
         }
         let mut groups = Vec::from_iter(self.groups.values().map(|group| {
-            let ranges = group
+            let repaired_ranges = group
                 .tasks
                 .ranges()
                 .flat_map(|range| repaired.present_in(range));
-            let repaired = ranges.map(|(first, last)| last.0 - first.0 + 1).sum();
+            let repaired = repaired_ranges
+                .map(|(first, last)| last.0 - first.0 + 1)
+                .sum();
             (
                 group.count,
                 TaskRecord {

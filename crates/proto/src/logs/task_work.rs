@@ -136,10 +136,10 @@ fn predecessors(body: &TaskBody) -> Vec<(TaskId, TaskId)> {
 /// Identifies a file by 48 bits of its digest. Every JSON parser represents a number of that size
 /// exactly.
 fn to_logged_file(file: FileRef) -> LoggedFile {
-    let number = file.digest.0[..6]
+    let id = file.digest.0[..6]
         .iter()
         .fold(0, |sum, byte| sum << 8 | u64::from(*byte));
-    LoggedFile(number, file.bytes)
+    LoggedFile(id, file.bytes)
 }
 
 /// Returns the `count_max` largest files, and one combined entry for the rest. The combined entry

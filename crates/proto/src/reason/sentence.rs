@@ -30,7 +30,7 @@ impl<T> Sentence<T> {
     /// Returns the sentence's typed value, if this release knows it.
     pub fn typed(&self) -> Option<&T> {
         match self {
-            Sentence::Typed(kind) => Some(kind),
+            Sentence::Typed(value) => Some(value),
             Sentence::Text(_) => None,
         }
     }
@@ -55,7 +55,7 @@ impl<T: Display> Sentence<T> {
     /// Returns the text as it is sent to peers.
     pub fn to_sent_text(&self) -> String {
         match self {
-            Sentence::Typed(kind) => truncate_to_line(&kind.to_string()),
+            Sentence::Typed(value) => truncate_to_line(&value.to_string()),
             Sentence::Text(text) => text.clone(),
         }
     }
@@ -69,17 +69,17 @@ impl<T: Display> Sentence<T> {
 impl<T: Display + Serialize> Sentence<T> {
     /// Returns an upper bound on the encoded size in bytes.
     pub(crate) fn weight(&self) -> usize {
-        self.to_sent_text().len() + self.encode_kind().len() + 8
+        self.to_sent_text().len() + self.encode_typed_value().len() + 8
     }
 
     /// Encodes the typed value. Returns no bytes for plain text. Also returns none for a value that
     /// a peer would refuse, because it is too large or contains control characters.
-    fn encode_kind(&self) -> Vec<u8> {
+    fn encode_typed_value(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
-        if let Sentence::Typed(kind) = self
-            && !kind.to_string().contains(char::is_control)
+        if let Sentence::Typed(value) = self
+            && !value.to_string().contains(char::is_control)
         {
-            tagged::append(kind, &mut bytes);
+            tagged::append(value, &mut bytes);
         }
         if bytes.len() > KIND_BYTES_MAX {
             bytes.clear();
@@ -89,15 +89,15 @@ impl<T: Display + Serialize> Sentence<T> {
 }
 
 impl<T> From<T> for Sentence<T> {
-    fn from(kind: T) -> Sentence<T> {
-        Sentence::Typed(Box::new(kind))
+    fn from(value: T) -> Sentence<T> {
+        Sentence::Typed(Box::new(value))
     }
 }
 
 impl<T: Display> Display for Sentence<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Sentence::Typed(kind) => kind.fmt(f),
+            Sentence::Typed(value) => value.fmt(f),
             Sentence::Text(text) => f.write_str(text),
         }
     }
@@ -151,12 +151,14 @@ impl Kinds {
     /// Encodes the typed values of a list. Sentences beyond [`KINDS_BYTES_MAX`] are sent as text
     /// only.
     pub fn of<E: HasSentence>(list: &[E]) -> Kinds {
-        let kinds = list.iter().map(|element| element.sentence().encode_kind());
-        let mut kinds: Vec<Vec<u8>> = take_within_byte_limit(kinds).collect();
-        while kinds.last().is_some_and(Vec::is_empty) {
-            kinds.pop();
+        let encoded_values = list
+            .iter()
+            .map(|element| element.sentence().encode_typed_value());
+        let mut encoded_values: Vec<Vec<u8>> = take_within_byte_limit(encoded_values).collect();
+        while encoded_values.last().is_some_and(Vec::is_empty) {
+            encoded_values.pop();
         }
-        Kinds(kinds)
+        Kinds(encoded_values)
     }
 
     /// Restores the typed values of a received list. Sentences whose value cannot be decoded stay
@@ -167,19 +169,21 @@ impl Kinds {
             .zip(take_within_byte_limit(self.0.into_iter()))
         {
             if bytes.len() <= KIND_BYTES_MAX
-                && let Ok(kind) = tagged::read(&bytes)
+                && let Ok(value) = tagged::read(&bytes)
             {
-                *element.sentence_mut() = Sentence::Typed(kind);
+                *element.sentence_mut() = Sentence::Typed(value);
             }
         }
     }
 }
 
-fn take_within_byte_limit(kinds: impl Iterator<Item = Vec<u8>>) -> impl Iterator<Item = Vec<u8>> {
-    let mut bytes = 0;
-    kinds.take_while(move |kind| {
-        bytes += kind.len();
-        bytes <= KINDS_BYTES_MAX
+fn take_within_byte_limit(
+    encoded_values: impl Iterator<Item = Vec<u8>>,
+) -> impl Iterator<Item = Vec<u8>> {
+    let mut total_bytes = 0;
+    encoded_values.take_while(move |value| {
+        total_bytes += value.len();
+        total_bytes <= KINDS_BYTES_MAX
     })
 }
 

@@ -171,8 +171,8 @@ impl MadeInput {
             .collect();
         // If the output is one separately returned file, no archive can hold a part of it.
         let is_file = separate_files.iter().any(|file| file.name == *output);
-        let mut packs = outputs.iter().filter(|file| file.is_archive() && !is_file);
-        let pack = packs.next();
+        let mut archives = outputs.iter().filter(|file| file.is_archive() && !is_file);
+        let archive = archives.next();
         let to_renamed_input = |file: &&ReturnedFile| {
             Some(InputFile {
                 name: file.name.moved(output, name)?,
@@ -180,18 +180,18 @@ impl MadeInput {
             })
         };
         let files: Option<Vec<InputFile>> = separate_files.iter().map(to_renamed_input).collect();
-        let files = files.filter(|files| !files.is_empty() || pack.is_some());
+        let files = files.filter(|files| !files.is_empty() || archive.is_some());
         let files = files.ok_or_else(|| Failure::InputMissing(name.clone()))?;
-        let make_input = |files, pack: Option<&ReturnedFile>| MadeInput {
+        let make_input = |files, archive: Option<&ReturnedFile>| MadeInput {
             producer,
             output: output.clone(),
             name: name.clone(),
             files,
-            pack: pack.map(ReturnedFile::to_input),
+            pack: archive.map(ReturnedFile::to_input),
             overlay: None,
         };
-        let other_archives = packs.map(|pack| make_input(Vec::new(), Some(pack)));
-        Ok(other_archives.chain([make_input(files, pack)]).collect())
+        let other_archives = archives.map(|archive| make_input(Vec::new(), Some(archive)));
+        Ok(other_archives.chain([make_input(files, archive)]).collect())
     }
 
     /// Returns the input's files and archive.

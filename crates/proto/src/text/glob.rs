@@ -27,18 +27,18 @@ fn matches(
     let (mut pattern_pos, mut name_pos) = (0, 0);
     // The backtracking point: the pattern position after the last star, and the matching name
     // position. After a mismatch, that star consumes one more character.
-    let mut resume = None;
+    let mut backtrack_point = None;
     while name_pos < name.len() {
         if pattern.get(pattern_pos) == Some(&'*') {
             pattern_pos += 1;
-            resume = Some((pattern_pos, name_pos));
+            backtrack_point = Some((pattern_pos, name_pos));
         } else if let Some(after) = match_one(&pattern, pattern_pos, name[name_pos]) {
             pattern_pos = after;
             name_pos += 1;
-        } else if let Some((star, from)) = resume {
-            pattern_pos = star;
-            name_pos = from + 1;
-            resume = Some((star, name_pos));
+        } else if let Some((after_star, tried_name_pos)) = backtrack_point {
+            pattern_pos = after_star;
+            name_pos = tried_name_pos + 1;
+            backtrack_point = Some((after_star, name_pos));
         } else {
             return false;
         }
@@ -77,7 +77,7 @@ fn unescaped(character: char) -> char {
 }
 
 fn set_contains(set: &[char], c: char) -> bool {
-    let (members, expected) = match set {
+    let (members, should_match) = match set {
         ['!' | '^', rest @ ..] => (rest, false),
         _ => (set, true),
     };
@@ -92,7 +92,7 @@ fn set_contains(set: &[char], c: char) -> bool {
             i += 1;
         }
     }
-    found == expected
+    found == should_match
 }
 
 #[cfg(test)]
@@ -142,7 +142,7 @@ mod tests {
 
     #[test]
     fn a_star_is_any_text_and_a_question_mark_is_one_character() {
-        for (glob, name, expected) in [
+        for (glob, name, should_match) in [
             ("*", "", true),
             ("", "", true),
             ("", "a", false),
@@ -157,7 +157,7 @@ mod tests {
             ("[a]", "[a]", true),
             ("[a]", "a", false),
         ] {
-            assert_eq!(matches_wildcards(glob, name), expected, "{glob} {name}");
+            assert_eq!(matches_wildcards(glob, name), should_match, "{glob} {name}");
         }
     }
 }

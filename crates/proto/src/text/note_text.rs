@@ -304,7 +304,7 @@ fn write_not_reached(
     f: &mut Formatter<'_>,
     sites: &[String],
     addresses: &[String],
-    translated: Option<&str>,
+    nat_address: Option<&str>,
 ) -> fmt::Result {
     let [sites, addresses] = [sites, addresses].map(|list| list.join(", "));
     let [sites, addresses] = [&sites, &addresses].map(|text| escape_control(text));
@@ -312,7 +312,7 @@ fn write_not_reached(
         f,
         "site {sites} is in the catalog and does not reach this master at {addresses}; "
     )?;
-    match translated.map(escape_control) {
+    match nat_address.map(escape_control) {
         Some(ip) => write!(
             f,
             "the master is behind NAT ({ip}): forward its port there, or give --advertise, or run it on a public host"

@@ -114,7 +114,7 @@ pub enum QuantityError {
 /// # Errors
 /// See [`QuantityError`].
 pub fn parse_size(text: &str) -> Result<f64, QuantityError> {
-    parse_with(text, size_factor)
+    parse_with(text, bytes_per_unit)
 }
 
 /// Parses a duration into microseconds. Several parts add up, as in `1h30m`.
@@ -132,7 +132,7 @@ pub fn parse_duration(text: &str) -> Result<f64, QuantityError> {
         if unit.is_empty() && micros == 0.0 {
             return Err(QuantityError::NoUnit { number });
         }
-        let factor = time_factor(unit).ok_or_else(|| unknown_unit_error(unit))?;
+        let factor = micros_per_unit(unit).ok_or_else(|| unknown_unit_error(unit))?;
         micros += number * factor;
         if next.is_empty() {
             return Ok(micros);
@@ -210,7 +210,7 @@ fn unknown_unit_error(unit: &str) -> QuantityError {
     QuantityError::UnknownUnit { unit }
 }
 
-fn size_factor(unit: &str) -> Option<f64> {
+fn bytes_per_unit(unit: &str) -> Option<f64> {
     let unit = unit.to_ascii_lowercase();
     let prefix = unit.strip_suffix('b').unwrap_or(&unit);
     // `Gi`, `GiB` and a bare `G` are binary units. Only `GB` is decimal.
@@ -225,7 +225,7 @@ fn size_factor(unit: &str) -> Option<f64> {
     Some(base.powi(power as i32))
 }
 
-fn time_factor(unit: &str) -> Option<f64> {
+fn micros_per_unit(unit: &str) -> Option<f64> {
     Some(match unit.to_ascii_lowercase().as_str() {
         "us" => 1.0,
         "ms" => 1e3,
@@ -243,7 +243,7 @@ fn rate_factor(unit: &str) -> Option<f64> {
     let bits = bits.or_else(|| unit.strip_suffix("bit/s"));
     let Some(prefix) = bits else {
         let bytes = unit.strip_suffix("/s").or_else(|| unit.strip_suffix("ps"));
-        return size_factor(bytes?);
+        return bytes_per_unit(bytes?);
     };
     let powers = ["", "k", "M", "G", "T"];
     let power = powers.iter().position(|candidate| *candidate == prefix)?;

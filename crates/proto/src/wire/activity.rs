@@ -192,7 +192,7 @@ impl SiteActivity {
 
 impl Activity {
     /// Whether a received report is within the protocol's limits.
-    pub(super) fn is_within(&self) -> bool {
+    pub(super) fn is_within_limits(&self) -> bool {
         match self {
             Activity::Worker(worker) => {
                 worker.tasks.len().max(worker.costs.len()) <= ACTIVE_TASKS_MAX
@@ -208,13 +208,13 @@ impl Activity {
                         .iter()
                         .all(|disk| is_line(&disk.dir, crate::space::StalledDisk::DIR_BYTES_MAX))
             }
-            Activity::Sites(sites) => are_within(sites),
+            Activity::Sites(sites) => sites_are_within_limits(sites),
         }
     }
 }
 
 /// Returns whether a received list of sites is within the protocol's limits.
-pub(super) fn are_within(sites: &[SiteActivity]) -> bool {
+pub(super) fn sites_are_within_limits(sites: &[SiteActivity]) -> bool {
     let is_within = |site: &SiteActivity| {
         is_name(&site.site)
             && (site.parent_site.is_empty() || is_name(&site.parent_site))

@@ -75,7 +75,7 @@ impl Backlog {
     }
 
     /// Whether a received report is within the protocol's limits.
-    pub(super) fn is_within(&self) -> bool {
+    pub(super) fn is_within_limits(&self) -> bool {
         self.tasks.len().max(self.unfit_templates().count()) <= RECALLED_MAX
             && self.free_shapes().len() <= FREE_SHAPES_MAX
     }

@@ -43,7 +43,7 @@ impl Bounded for Frame {
             Frame::Stop(frame) => fits_batch(&frame.attempts),
             Frame::Vacate(frame) => fits_batch(&frame.attempts),
             Frame::Speculate(frame) => fits_batch(&frame.attempts),
-            Frame::Backlog(frame) => frame.is_within(),
+            Frame::Backlog(frame) => frame.is_within_limits(),
             Frame::Addresses(frame) => frame.within(),
             Frame::JobEnded(frame) => fits_batch(&frame.attempts),
             Frame::Recall(frame) => fits_batch(&frame.attempts),
@@ -84,21 +84,21 @@ impl Bounded for Frame {
             Frame::KeyedTasks(frame) => fits_batch(&frame.tasks),
             Frame::ReleaseKeys(frame) => fits_batch(&frame.tasks),
             Frame::Retried(frame) => fits_batch(&frame.tasks),
-            Frame::ProjectInfo(frame) => frame.is_within(),
-            Frame::Activity(frame) => frame.is_within(),
+            Frame::ProjectInfo(frame) => frame.has_valid_names(),
+            Frame::Activity(frame) => frame.is_within_limits(),
             Frame::InspectReply(frame) => frame.answer.within(),
             Frame::Inspect(frame) => frame.question.within(),
-            Frame::Drains(frame) => frame.is_within(),
-            Frame::WriteData(frame) => frame.is_within(),
+            Frame::Drains(frame) => frame.is_within_limits(),
+            Frame::WriteData(frame) => frame.is_within_limits(),
             Frame::DataPaths(frame) => frame.files.len() <= BATCH_MAX,
             Frame::FindData(frame) => {
                 is_name(&frame.site) && frame.person.as_deref().is_none_or(is_name)
             }
-            Frame::Pools(frame) => frame.is_within(),
+            Frame::Pools(frame) => frame.is_within_limits(),
             Frame::QueueInfo(frame) => frame.numbering.is_valid(),
             Frame::TaskStates(frame) => fits_batch(&frame.ranges),
             Frame::SubmitInfo(frame) => frame.record.iter().all(|record| fits_batch(&record.runs)),
-            Frame::Demand(frame) => frame.is_within(),
+            Frame::Demand(frame) => frame.is_within_limits(),
             Frame::CancelTasks(frame) => frame.ranges.len() <= RANGES_MAX,
             Frame::StopTasks(frame) => frame.ranges.len() <= RANGES_MAX,
             Frame::StatusReply(status) => status.within(),
@@ -179,12 +179,12 @@ impl Bounded for StatusReply {
             && self.people.len() <= crate::limits::PEOPLE_LISTED_MAX
             && self.people.iter().all(|person| is_name(&person.name))
             && self.notes.iter().all(Bounded::within)
-            && pools::are_within(&self.pools)
+            && pools::summaries_are_valid(&self.pools)
             && self.reserves.iter().all(|reserve| is_name(&reserve.site))
             && self
                 .activity
                 .iter()
-                .all(|summary| activity::are_within(&summary.sites))
+                .all(|summary| activity::sites_are_within_limits(&summary.sites))
             && self.owner.as_deref().is_none_or(is_name)
             && self
                 .standby
@@ -245,7 +245,7 @@ impl Bounded for Assign {
 impl Bounded for Submit {
     fn within(&self) -> bool {
         let rows: u64 = self.rows.iter().map(|run| u64::from(run.count)).sum();
-        let is_valid_run = |run: &Rows| run.count > 0 && run.row < u64::MAX / 2;
+        let is_valid_row_range = |run: &Rows| run.count > 0 && run.row < u64::MAX / 2;
         let has_keys = self.has_keys();
         let is_valid_group = |group: &TaskGroup| {
             !group.tasks.is_empty()
@@ -258,7 +258,7 @@ impl Bounded for Submit {
         // A frame lists its tasks either in `tasks` or in `groups`, and only the first form may
         // carry the client's note in `begins`. Only the master may set a task's `progress`.
         (self.rows.is_empty() || rows == self.tasks.len() as u64)
-            && self.rows.iter().all(is_valid_run)
+            && self.rows.iter().all(is_valid_row_range)
             && (self.amends.is_empty() || self.amends.len() == self.tasks.len())
             && self
                 .begins

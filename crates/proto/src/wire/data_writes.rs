@@ -147,7 +147,7 @@ pub enum WriteFailure {
 
 impl WriteData {
     /// Whether a received request is within the protocol's limits.
-    pub(super) fn is_within(&self) -> bool {
+    pub(super) fn is_within_limits(&self) -> bool {
         self.place.is_valid()
             && self.person.as_deref().is_none_or(is_name)
             && self

@@ -119,7 +119,7 @@ impl WaitingTasks {
         }
     }
 
-    pub(super) fn is_within(&self) -> bool {
+    pub(super) fn is_within_limits(&self) -> bool {
         self.features.len() <= FEATURES_BYTES_MAX
             && self.counted.is_within()
             && super::bounds::are_excluded_names(&self.excluded)
@@ -129,13 +129,13 @@ impl WaitingTasks {
 }
 
 impl Demand {
-    pub(super) fn is_within(&self) -> bool {
+    pub(super) fn is_within_limits(&self) -> bool {
         let is_valid_host =
             |name: &String| name.len() <= HOST_BYTES_MAX && !name.contains(char::is_control);
         self.tasks.len() <= SHAPES_MAX
             && self.drained.len() <= DRAINS_MAX
             && self.drained.iter().all(is_valid_host)
-            && self.tasks.iter().all(WaitingTasks::is_within)
+            && self.tasks.iter().all(WaitingTasks::is_within_limits)
             && self.samples.len() <= WORKER_SAMPLES_MAX
             && self
                 .samples

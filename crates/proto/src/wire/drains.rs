@@ -42,7 +42,7 @@ pub struct DrainWindow {
 
 impl Drains {
     /// Whether a received frame is within the protocol's limits.
-    pub(super) fn is_within(&self) -> bool {
+    pub(super) fn is_within_limits(&self) -> bool {
         let has_valid_name = |window: &DrainWindow| {
             let name = &window.name;
             name.len() <= HOST_BYTES_MAX && !name.contains(char::is_control)

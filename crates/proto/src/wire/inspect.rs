@@ -213,7 +213,7 @@ impl Bounded for Answer {
                     && overview.submits.iter().all(is_within)
                     && overview.queues.iter().all(|queue| queue.reason.within())
             }
-            Answer::Workers(page) => page.is_within(),
+            Answer::Workers(page) => page.is_within_limits(),
             Answer::Tasks(lines) => lines.iter().all(|line| is_text(line)),
             Answer::Failures(groups) => groups.iter().all(|(_, line)| is_text(line)),
             Answer::History(samples) => {

@@ -96,13 +96,13 @@ impl PoolNote {
 
 impl Pools {
     /// Whether a received report is within the protocol's limits.
-    pub(super) fn is_within(&self) -> bool {
+    pub(super) fn is_within_limits(&self) -> bool {
         let is_within = |note: &PoolNote| {
             note.note.within()
                 && is_line(&note.note.to_sent_text(), POOL_NOTE_BYTES_MAX)
-                && note.tasks.iter().all(WaitingTasks::is_within)
+                && note.tasks.iter().all(WaitingTasks::is_within_limits)
         };
-        are_within(&self.pools)
+        summaries_are_valid(&self.pools)
             && self.paused.len() <= POOLS_MAX
             && self.paused.iter().all(|pool| is_name(pool))
             && self.ended.len() <= BATCH_MAX
@@ -192,7 +192,7 @@ pub fn pool_of_worker(name: &str) -> Option<&str> {
 }
 
 /// Whether a peer's summaries are within their limits.
-pub(super) fn are_within(pools: &[PoolSummary]) -> bool {
+pub(super) fn summaries_are_valid(pools: &[PoolSummary]) -> bool {
     let has_valid_names =
         |pool: &PoolSummary| is_name(&pool.site) && (pool.name.is_empty() || is_name(&pool.name));
     pools.len() <= POOLS_MAX && pools.iter().all(has_valid_names)

@@ -20,7 +20,7 @@ pub struct ProjectInfo {
 
 impl ProjectInfo {
     /// Whether the names in a received frame are valid.
-    pub(super) fn is_within(&self) -> bool {
+    pub(super) fn has_valid_names(&self) -> bool {
         is_name(&self.name) && self.owner.as_deref().is_none_or(is_name)
     }
 }

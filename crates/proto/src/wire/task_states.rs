@@ -118,11 +118,11 @@ impl StateRange {
     pub fn append_to(self, ranges: &mut Vec<StateRange>) {
         let range = self.range;
         match ranges.last_mut() {
-            Some(last)
-                if TaskId(last.range.1.0.saturating_add(1)) == range.0
-                    && (StateRange { range, ..*last }) == self =>
+            Some(previous)
+                if TaskId(previous.range.1.0.saturating_add(1)) == range.0
+                    && (StateRange { range, ..*previous }) == self =>
             {
-                last.range.1 = range.1;
+                previous.range.1 = range.1;
             }
             Some(_) | None => ranges.push(self),
         }

@@ -159,7 +159,7 @@ impl WorkerPage {
     }
 
     /// Whether a received page is within the protocol's limits.
-    pub(super) fn is_within(&self) -> bool {
+    pub(super) fn is_within_limits(&self) -> bool {
         let is_within = |worker: &WorkerInfo| {
             let key = &worker.key;
             is_name(&key.site)

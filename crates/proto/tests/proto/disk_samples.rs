@@ -6,10 +6,10 @@ use muster_proto::wire::{Frame, Inventory, Reports};
 use muster_proto::{MasterId, TaskId};
 
 use crate::golden::{decoded, encoded, encoded_for, golden};
-use crate::samples::{attempt_no, digest, ran};
+use crate::samples::{attempt_no, digest, run_result};
 
 fn reports(lost_attempt: AttemptEnd, failures: [Failure; 2]) -> Frame {
-    let ends = failures.map(|failure| AttemptEnd::Ran(ran(Err(failure))));
+    let ends = failures.map(|failure| AttemptEnd::Ran(run_result(Err(failure))));
     let report = |end| AttemptReport {
         task: TaskId(300),
         attempt_no: attempt_no(1),

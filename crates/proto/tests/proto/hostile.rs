@@ -24,7 +24,7 @@ use proptest::prelude::*;
 use crate::counting::bytes_of;
 use crate::draw::Draw;
 use crate::golden::{decoded, encoded, encoded_for};
-use crate::samples::{body, digest, every_outcome, ran, samples, template};
+use crate::samples::{body, digest, every_outcome, run_result, samples, template};
 
 /// Returns how many bytes decoding may allocate: a fixed multiple of the payload. The worst case is
 /// a list of environment variables, where two encoded bytes become two `String` values.
@@ -491,7 +491,7 @@ fn invalid_peer_names_are_refused() {
                 hostile,
             );
         }
-        let mut ran = ran(Ok(()));
+        let mut ran = run_result(Ok(()));
         Arc::make_mut(&mut ran).worker = hostile.to_owned();
         let outcome = |ran| Outcome {
             kind: OutcomeKind::Ran {
@@ -521,7 +521,7 @@ fn first_attempt() -> muster_proto::AttemptNo {
 fn oversized_file_lengths_are_refused() {
     for bytes in [FILE_BYTES_MAX + 1, 1 << 63, u64::MAX] {
         let outcomes = |change: &dyn Fn(&mut muster_proto::outcome::RunResult)| {
-            let mut ran = ran(Ok(()));
+            let mut ran = run_result(Ok(()));
             change(Arc::make_mut(&mut ran));
             let kind = OutcomeKind::Ran {
                 attempt_no: first_attempt(),

@@ -15,7 +15,7 @@ use muster_proto::wire::{
 };
 use muster_proto::{AttemptId, AttemptNo, Epoch, MasterId, Resources, Span, TaskId, TemplateId};
 
-use crate::samples::{body, path, ran};
+use crate::samples::{body, path, run_result};
 
 const MASTER: MasterId = MasterId(9);
 const ATTEMPT_NO: AttemptNo = AttemptNo {
@@ -167,7 +167,7 @@ fn assignment() -> Assign {
 
 fn reports() -> Reports {
     let reports = [Some(checkpoint()), None].map(|checkpoint| {
-        let mut result = ran(Err(Failure::Cancelled));
+        let mut result = run_result(Err(Failure::Cancelled));
         Arc::make_mut(&mut result).interruption = Some(Box::new(Interruption { checkpoint }));
         AttemptReport {
             task: TaskId(300),

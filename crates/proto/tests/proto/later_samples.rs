@@ -20,7 +20,7 @@ use muster_proto::{
 };
 
 use crate::failure_samples::exhausted;
-use crate::samples::{body, demand, path, ran, template_in_place};
+use crate::samples::{body, demand, path, run_result, template_in_place};
 
 /// Returns frames that use the fields added in schema 6.
 pub fn schema_6_samples() -> Vec<Frame> {
@@ -40,7 +40,7 @@ pub fn schema_6_samples() -> Vec<Frame> {
 
 /// Returns frames that use the fields added in schema 7.
 pub fn schema_7_samples() -> Vec<Frame> {
-    let mut result = ran(Ok(()));
+    let mut result = run_result(Ok(()));
     Arc::make_mut(&mut result).measured = ResourceUsage {
         read_bytes: 4_096,
         written_bytes: 70_005,

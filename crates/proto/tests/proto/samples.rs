@@ -400,7 +400,7 @@ pub fn template_in_place() -> Template {
 }
 
 fn schema_2_result(failure: Failure) -> Arc<RunResult> {
-    let first = ran(Err(failure));
+    let first = run_result(Err(failure));
     let kinds = [
         EntryKind::Attributed(ATTRIBUTES),
         EntryKind::Packed,
@@ -571,7 +571,7 @@ fn assign() -> Frame {
     })
 }
 
-pub fn ran(result: Result<(), Failure>) -> Arc<RunResult> {
+pub fn run_result(result: Result<(), Failure>) -> Arc<RunResult> {
     Arc::new(RunResult {
         result,
         worker: "w1".to_owned(),
@@ -621,13 +621,13 @@ pub fn ran(result: Result<(), Failure>) -> Arc<RunResult> {
 fn reports() -> Frame {
     let ends = failures()
         .into_iter()
-        .map(|failure| AttemptEnd::Ran(ran(Err(failure))));
+        .map(|failure| AttemptEnd::Ran(run_result(Err(failure))));
     let losses = Loss::ALL
         .into_iter()
         // Schema 1 has only the variants up to `NotStaged`.
         .filter(|(loss, _)| *loss <= Loss::NotStaged)
         .map(|(loss, _)| AttemptEnd::Lost(loss));
-    let ends = [AttemptEnd::Ran(ran(Ok(())))]
+    let ends = [AttemptEnd::Ran(run_result(Ok(())))]
         .into_iter()
         .chain(ends)
         .chain(losses);
@@ -704,7 +704,7 @@ fn submitted() -> Vec<Frame> {
 pub fn every_outcome() -> Vec<Outcome> {
     let ran = OutcomeKind::Ran {
         attempt_no: attempt_no(2),
-        ran: ran(Ok(())),
+        ran: run_result(Ok(())),
     };
     let given_up = OutcomeKind::GivenUp(Failure::LostTooOften);
     let outcome = |task, kind, site: &str| Outcome {

@@ -11,7 +11,7 @@ use muster_proto::wire::{
 use muster_proto::{Capabilities, MasterId, Span, TaskId};
 
 use crate::golden::{decoded, encoded, encoded_for, golden};
-use crate::samples::{attempt_no, ran};
+use crate::samples::{attempt_no, run_result};
 
 #[test]
 fn host_and_job_frames_match_golden_files() {
@@ -27,7 +27,7 @@ fn host_and_job_frames_match_golden_files() {
         }],
         ..Pools::default()
     });
-    let mut moved_result = ran(Err(Failure::Exit(127)));
+    let mut moved_result = run_result(Err(Failure::Exit(127)));
     let run = Arc::make_mut(&mut moved_result);
     // The task was moved to another host twice, and similar tasks succeed on this host.
     (run.moves, run.kind_works_here) = (2, true);

@@ -21,18 +21,18 @@ pub struct Axes {
 
 impl Axes {
     /// Converts a data point to pixels.
-    pub fn at(&self, x: f64, y: f64) -> (f64, f64) {
-        (self.x_at(x), self.y_at(y))
+    pub fn point_px(&self, x: f64, y: f64) -> (f64, f64) {
+        (self.x_px(x), self.y_px(y))
     }
 
     /// Converts an x value to pixels.
-    pub fn x_at(&self, x: f64) -> f64 {
-        self.left + self.width * self.x.share(x)
+    pub fn x_px(&self, x: f64) -> f64 {
+        self.left + self.width * self.x.fraction_of(x)
     }
 
     /// Converts a y value to pixels.
-    pub fn y_at(&self, y: f64) -> f64 {
-        self.top + self.height * (1.0 - self.y.share(y))
+    pub fn y_px(&self, y: f64) -> f64 {
+        self.top + self.height * (1.0 - self.y.fraction_of(y))
     }
 
     /// Returns the bottom edge.
@@ -47,18 +47,18 @@ impl Axes {
 
     /// Draws the left axis: grid lines, numbers and a title.
     pub fn left_axis(&self, ticks: &Ticks, title: &str) -> Markup {
-        let marks = ticks.at.iter().map(|number| {
-            let y = self.y_at(*number);
+        let marks = ticks.positions.iter().map(|number| {
+            let y = self.y_px(*number);
             let line = tag("line")
-                .with("class", "grid")
-                .at("x1", self.left)
-                .at("x2", self.right());
-            let label = tag("text").with("class", "tick").with("text-anchor", "end");
+                .attr("class", "grid")
+                .coord("x1", self.left)
+                .coord("x2", self.right());
+            let label = tag("text").attr("class", "tick").attr("text-anchor", "end");
             all([
-                line.at("y1", y).at("y2", y).empty(),
+                line.coord("y1", y).coord("y2", y).empty(),
                 label
-                    .at("x", self.left - 8.0)
-                    .at("y", y + 4.5)
+                    .coord("x", self.left - 8.0)
+                    .coord("y", y + 4.5)
                     .text(ticks.label(*number)),
             ])
         });
@@ -69,38 +69,41 @@ impl Axes {
     pub fn left_title(&self, title: &str) -> Markup {
         let (x, y) = (AXIS_TITLE_X_PX, self.top + self.height / 2.0);
         let title_text = tag("text")
-            .with("class", "axis")
-            .with("text-anchor", "middle")
-            .at("x", x)
-            .at("y", y);
+            .attr("class", "axis")
+            .attr("text-anchor", "middle")
+            .coord("x", x)
+            .coord("y", y);
         title_text
-            .with("transform", format!("rotate(-90 {} {})", px(x), px(y)))
+            .attr("transform", format!("rotate(-90 {} {})", px(x), px(y)))
             .text(title)
     }
 
     /// Draws the bottom axis: line, ticks, numbers and a title.
     pub fn bottom_axis(&self, ticks: &Ticks, title: &str) -> Markup {
         let bottom = self.bottom();
-        let marks = ticks.at.iter().map(|number| {
-            let x = self.x_at(*number);
-            let mark = tag("line").with("class", "base").at("x1", x).at("x2", x);
+        let marks = ticks.positions.iter().map(|number| {
+            let x = self.x_px(*number);
+            let mark = tag("line")
+                .attr("class", "base")
+                .coord("x1", x)
+                .coord("x2", x);
             let label = tag("text")
-                .with("class", "tick")
-                .with("text-anchor", "middle");
+                .attr("class", "tick")
+                .attr("text-anchor", "middle");
             all([
-                mark.at("y1", bottom).at("y2", bottom + 5.0).empty(),
+                mark.coord("y1", bottom).coord("y2", bottom + 5.0).empty(),
                 label
-                    .at("x", x)
-                    .at("y", bottom + 20.0)
+                    .coord("x", x)
+                    .coord("y", bottom + 20.0)
                     .text(ticks.label(*number)),
             ])
         });
         let title_text = tag("text")
-            .with("class", "axis")
-            .with("text-anchor", "middle");
+            .attr("class", "axis")
+            .attr("text-anchor", "middle");
         let title_text = title_text
-            .at("x", self.left + self.width / 2.0)
-            .at("y", bottom + 42.0)
+            .coord("x", self.left + self.width / 2.0)
+            .coord("y", bottom + 42.0)
             .text(title);
         all(marks.chain([self.baseline(), title_text]))
     }
@@ -108,10 +111,12 @@ impl Axes {
     /// Draws the line along the bottom.
     pub fn baseline(&self) -> Markup {
         let line = tag("line")
-            .with("class", "base")
-            .at("x1", self.left)
-            .at("x2", self.right());
-        line.at("y1", self.bottom()).at("y2", self.bottom()).empty()
+            .attr("class", "base")
+            .coord("x1", self.left)
+            .coord("x2", self.right());
+        line.coord("y1", self.bottom())
+            .coord("y2", self.bottom())
+            .empty()
     }
 }
 

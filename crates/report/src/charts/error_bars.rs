@@ -45,7 +45,11 @@ impl ErrorBarPlot {
             ),
             y: Scale::around(self.points.iter().flat_map(bar_ends)),
         };
-        let line = style::path(self.points.iter().map(|point| axes.at(point.x, point.mean)));
+        let line = style::path(
+            self.points
+                .iter()
+                .map(|point| axes.point_px(point.x, point.mean)),
+        );
         Figure {
             id,
             title: self.title.clone(),
@@ -56,7 +60,7 @@ impl ErrorBarPlot {
             elements: vec![
                 axes.left_axis(&axes.y.ticks(5), &self.y_title),
                 axes.bottom_axis(&axes.x.ticks(5), &self.x_title),
-                tag("path").with("class", "line s0").with("d", line).empty(),
+                tag("path").attr("class", "line s0").attr("d", line).empty(),
                 all(self.points.iter().map(|point| error_bar(&axes, point))),
             ],
         }
@@ -73,9 +77,9 @@ impl ErrorBarPlot {
 
 /// Draws a marker with its error bar; the caps keep short bars visible.
 fn error_bar(axes: &Axes, point: &Point) -> Markup {
-    let (x, y) = axes.at(point.x, point.mean);
-    let high = axes.y_at(point.mean + point.deviation);
-    let low = axes.y_at(point.mean - point.deviation);
+    let (x, y) = axes.point_px(point.x, point.mean);
+    let high = axes.y_px(point.mean + point.deviation);
+    let low = axes.y_px(point.mean - point.deviation);
     let shape = [
         style::path([(x, high), (x, low)]),
         style::path([(x - 5.0, high), (x + 5.0, high)]),
@@ -83,8 +87,8 @@ fn error_bar(axes: &Axes, point: &Point) -> Markup {
     ];
     all([
         tag("path")
-            .with("class", "spread")
-            .with("d", shape.concat())
+            .attr("class", "spread")
+            .attr("d", shape.concat())
             .empty(),
         style::marker(0, x, y),
     ])

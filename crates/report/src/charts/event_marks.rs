@@ -23,7 +23,7 @@ pub const HEIGHT_PX: f64 = 52.0;
 /// Events beyond [`LETTERS_MAX`] have no letter.
 pub fn draw(marks: &[EventMark], axes: &Axes, bottom: f64) -> Markup {
     let marks = &marks[..marks.len().min(LETTERS_MAX)];
-    let event_xs: Vec<f64> = marks.iter().map(|mark| axes.x_at(mark.at)).collect();
+    let event_xs: Vec<f64> = marks.iter().map(|mark| axes.x_px(mark.at)).collect();
     let label_xs = style::spread_labels(&event_xs, LETTER_GAP_PX, axes.right());
     let y = axes.top - 36.0;
     all(event_xs
@@ -32,12 +32,12 @@ pub fn draw(marks: &[EventMark], axes: &Axes, bottom: f64) -> Markup {
         .zip(marks)
         .map(|((x, label_x), mark)| {
             let line = style::path([(label_x, y + 10.0), (*x, axes.top - 6.0), (*x, bottom)]);
-            let circle = tag("circle").with("class", "letter").at("cx", label_x);
-            let letter = tag("text").with("class", "letter").at("x", label_x);
+            let circle = tag("circle").attr("class", "letter").coord("cx", label_x);
+            let letter = tag("text").attr("class", "letter").coord("x", label_x);
             all([
-                tag("path").with("class", "event").with("d", line).empty(),
-                circle.at("cy", y).at("r", 11.0).empty(),
-                letter.at("y", y + 4.5).text(truncate_label(&mark.label)),
+                tag("path").attr("class", "event").attr("d", line).empty(),
+                circle.coord("cy", y).coord("r", 11.0).empty(),
+                letter.coord("y", y + 4.5).text(truncate_label(&mark.label)),
             ])
         }))
 }
@@ -50,7 +50,7 @@ pub fn list_events(marks: &[EventMark]) -> Markup {
             text(format!(" {}", mark.description)),
         ])
     });
-    tag("ol").with("class", "key").holding(items)
+    tag("ol").attr("class", "key").holding(items)
 }
 
 /// Returns the label of event `n`: A to Z, then 27 and so on.

@@ -33,9 +33,9 @@ impl Figure {
         // Wide drawings scroll on small screens, so make them focusable for keyboard users.
         let frame = tag("div");
         let frame = if self.width > SHRINK_WIDTH_MAX_PX {
-            frame.with("class", "drawing wide").with("tabindex", 0)
+            frame.attr("class", "drawing wide").attr("tabindex", 0)
         } else {
-            frame.with("class", "drawing")
+            frame.attr("class", "drawing")
         };
         let values =
             tag("details").holding([tag("summary").text("As a table"), self.values.html()]);
@@ -49,9 +49,9 @@ impl Figure {
     pub fn svg_file(&self) -> String {
         let style = tag("style").rules(STYLESHEET);
         let background = tag("rect")
-            .with("width", "100%")
-            .with("height", "100%")
-            .with("fill", "#ffffff")
+            .attr("width", "100%")
+            .attr("height", "100%")
+            .attr("fill", "#ffffff")
             .empty();
         self.svg([style, background]).as_str().to_owned()
     }
@@ -60,18 +60,18 @@ impl Figure {
     fn svg(&self, background: impl IntoIterator<Item = Markup>) -> Markup {
         let (title, description) = (format!("{}-title", self.id), format!("{}-says", self.id));
         let labels = [
-            tag("title").with("id", &title).text(&self.title),
-            tag("desc").with("id", &description).text(&self.description),
+            tag("title").attr("id", &title).text(&self.title),
+            tag("desc").attr("id", &description).text(&self.description),
         ];
         let elements = labels.into_iter().chain(background);
         tag("svg")
-            .with("xmlns", "http://www.w3.org/2000/svg")
-            .with(
+            .attr("xmlns", "http://www.w3.org/2000/svg")
+            .attr(
                 "viewBox",
                 format!("0 0 {} {}", px(self.width), px(self.height)),
             )
-            .with("role", "img")
-            .with("aria-labelledby", format!("{title} {description}"))
+            .attr("role", "img")
+            .attr("aria-labelledby", format!("{title} {description}"))
             .holding(elements.chain(self.elements.iter().cloned()))
     }
 }

@@ -36,17 +36,17 @@ struct Axis {
 impl Axis {
     /// Chooses a scale for `means` that also covers the upper interval bounds in `upper_bounds`.
     fn covering(means: impl Iterator<Item = f64>, upper_bounds: impl Iterator<Item = f64>) -> Axis {
-        let (low, high) = means.fold((f64::INFINITY, 0.0_f64), |range, mean| {
+        let (lowest_mean, highest_mean) = means.fold((f64::INFINITY, 0.0_f64), |range, mean| {
             (range.0.min(mean), range.1.max(mean))
         });
-        let (is_logarithmic, top) = (
-            low > 0.0 && high >= LOGARITHMIC_RATIO * low,
-            upper_bounds.fold(high, f64::max),
+        let (is_logarithmic, highest_bound) = (
+            lowest_mean > 0.0 && highest_mean >= LOGARITHMIC_RATIO * lowest_mean,
+            upper_bounds.fold(highest_mean, f64::max),
         );
         let scale = if is_logarithmic {
-            Scale::new(low.log10().floor(), top.log10().ceil())
+            Scale::new(lowest_mean.log10().floor(), highest_bound.log10().ceil())
         } else {
-            Scale::around([low.min(0.0), top])
+            Scale::around([lowest_mean.min(0.0), highest_bound])
         };
         Axis {
             scale,
@@ -75,9 +75,9 @@ impl Axis {
 impl LinePlot {
     pub fn draw(&self, id: &'static str) -> Figure {
         let points = || self.lines.iter().flat_map(|line| &line.1);
-        let x = Axis::covering(points().map(|point| point.x), std::iter::empty());
-        let tops = points().map(|point| point.mean + point.half_width);
-        let y = Axis::covering(points().map(|point| point.mean), tops);
+        let x_axis = Axis::covering(points().map(|point| point.x), std::iter::empty());
+        let upper_bounds = points().map(|point| point.mean + point.half_width);
+        let y_axis = Axis::covering(points().map(|point| point.mean), upper_bounds);
         let named_lines = self
             .lines
             .iter()
@@ -93,13 +93,13 @@ impl LinePlot {
             top: legend_height + 20.0,
             width: 840.0,
             height: 300.0,
-            x: x.scale,
-            y: y.scale,
+            x: x_axis.scale,
+            y: y_axis.scale,
         };
         let mut elements = vec![
             legend,
-            axes.left_axis(&y.ticks(), &self.y_title),
-            axes.bottom_axis(&x.ticks(), &self.x_title),
+            axes.left_axis(&y_axis.ticks(), &self.y_title),
+            axes.bottom_axis(&x_axis.ticks(), &self.x_title),
         ];
         let title = format!("{} by {}.", self.y_title, self.x_title);
         let mut values = Table::new(
@@ -108,9 +108,9 @@ impl LinePlot {
         );
         // `side` selects the interval's lower end (-1), the mean (0) or the upper end (1).
         let to_pixels = |point: &IntervalPoint, side: f64| {
-            axes.at(
-                x.to_scale_value(point.x),
-                y.to_scale_value(point.mean + side * point.half_width),
+            axes.point_px(
+                x_axis.to_scale_value(point.x),
+                y_axis.to_scale_value(point.mean + side * point.half_width),
             )
         };
         for (n, (name, points)) in self.lines.iter().enumerate() {
@@ -118,9 +118,9 @@ impl LinePlot {
                 points.iter().map(|point| to_pixels(point, 0.0)),
             )));
             for point in points {
-                let bar = tag("path").with("class", format!("line {}", style::color_class(n)));
+                let bar = tag("path").attr("class", format!("line {}", style::color_class(n)));
                 let interval = style::path([to_pixels(point, -1.0), to_pixels(point, 1.0)]);
-                elements.push(bar.with("d", interval).empty());
+                elements.push(bar.attr("d", interval).empty());
                 let (left, top) = to_pixels(point, 0.0);
                 elements.push(style::marker(n, left, top));
                 values.push([

@@ -182,7 +182,7 @@ impl Panel {
             PanelStyle::StackedAreas => {
                 let mut sums: Vec<f64> = Vec::new();
                 for series in &self.series {
-                    sums = add(&sums, &values(series));
+                    sums = add_elementwise(&sums, &values(series));
                 }
                 sums.into_iter().fold(0.0, f64::max)
             }
@@ -212,13 +212,16 @@ impl Panel {
         match self.style {
             PanelStyle::StackedAreas => self.areas(id, axes, first),
             PanelStyle::Phases => all(self.series.iter().map(|series| {
-                let pixels = series.points.iter().map(|at| axes.at(at.0, at.1));
+                let pixels = series.points.iter().map(|at| axes.point_px(at.0, at.1));
                 SeriesStyle::of_phase(&series.name).line(style::path(pixels))
             })),
             PanelStyle::Lines | PanelStyle::LinesAndMarkers => {
                 all(self.series.iter().enumerate().map(|(n, series)| {
-                    let pixels: Vec<_> =
-                        series.points.iter().map(|at| axes.at(at.0, at.1)).collect();
+                    let pixels: Vec<_> = series
+                        .points
+                        .iter()
+                        .map(|at| axes.point_px(at.0, at.1))
+                        .collect();
                     let line =
                         SeriesStyle::Line(first + n).line(style::path(pixels.iter().copied()));
                     let is_marked = self.style == PanelStyle::LinesAndMarkers;
@@ -231,19 +234,19 @@ impl Panel {
     }
 
     /// Draws each series as a layer on top of the sum of the previous series.
-    fn areas(&self, id: &str, axes: &Axes, first: usize) -> Markup {
-        let mut below: Vec<f64> = Vec::new();
+    fn areas(&self, id: &str, axes: &Axes, first_series: usize) -> Markup {
+        let mut upper_edge: Vec<f64> = Vec::new();
         let areas = self.series.iter().enumerate().map(|(n, series)| {
             let values: Vec<f64> = series.points.iter().map(|point| point.1).collect();
-            let lower_edge = add(&vec![0.0; values.len()], &below);
-            below = add(&below, &values);
+            let lower_edge = add_elementwise(&vec![0.0; values.len()], &upper_edge);
+            upper_edge = add_elementwise(&upper_edge, &values);
             let outlines: String = nonzero_ranges(&values)
-                .map(|steps| outline(axes, series, &lower_edge, &below, steps))
+                .map(|steps| outline(axes, series, &lower_edge, &upper_edge, steps))
                 .collect();
             if outlines.is_empty() {
                 Markup::default()
             } else {
-                style::hatched_area(id, first + n, outlines)
+                style::hatched_area(id, first_series + n, outlines)
             }
         });
         all(areas)
@@ -279,7 +282,7 @@ fn outline(
     let upper_corners = step_corners(points, &upper_edge[ends.clone()]);
     let lower_corners = step_corners(points, &lower_edge[ends]).into_iter().rev();
     let corners = upper_corners.into_iter().chain(lower_corners);
-    style::path(corners.map(|point| axes.at(point.0, point.1))) + "Z"
+    style::path(corners.map(|point| axes.point_px(point.0, point.1))) + "Z"
 }
 
 /// Returns the corners of the step function with these heights at the positions of `points`.
@@ -290,7 +293,7 @@ fn step_corners(points: &[(f64, f64)], heights: &[f64]) -> Vec<(f64, f64)> {
 }
 
 /// Adds two series element by element; missing elements are zero.
-fn add(left: &[f64], right: &[f64]) -> Vec<f64> {
+fn add_elementwise(left: &[f64], right: &[f64]) -> Vec<f64> {
     let at = |values: &[f64], n: usize| values.get(n).copied().unwrap_or(0.0);
     let count = left.len().max(right.len());
     (0..count).map(|n| at(left, n) + at(right, n)).collect()

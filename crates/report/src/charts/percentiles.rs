@@ -16,7 +16,7 @@ pub struct PercentileChart {
     pub description: String,
     pub x_title: String,
     /// The names of the percentiles, in ascending order.
-    pub names: Vec<String>,
+    pub percentile_names: Vec<String>,
     /// The rows, ordered from top to bottom.
     pub rows: Vec<PercentileRow>,
     /// Values at which a dashed line crosses all rows. The description says what they mean.
@@ -51,7 +51,7 @@ impl PercentileChart {
         });
         // Draw the axis without ticks, because `draw_grid` draws the labels.
         let mut no_ticks = axes.x.ticks(1);
-        no_ticks.at.clear();
+        no_ticks.positions.clear();
         Figure {
             elements: vec![
                 self.legend(left),
@@ -70,7 +70,10 @@ impl PercentileChart {
     }
 
     fn values(&self) -> Table {
-        let mut table = Table::new(&self.title, [&self.x_title].into_iter().chain(&self.names));
+        let mut table = Table::new(
+            &self.title,
+            [&self.x_title].into_iter().chain(&self.percentile_names),
+        );
         for row in &self.rows {
             table.push(
                 [row.name.clone()]
@@ -99,8 +102,8 @@ impl PercentileChart {
 
     fn legend(&self, left: f64) -> Markup {
         let mut x = left;
-        all(self.names.iter().enumerate().map(|(n, name)| {
-            let label = tag("text").at("x", x + 12.0).at("y", 18.5).text(name);
+        all(self.percentile_names.iter().enumerate().map(|(n, name)| {
+            let label = tag("text").coord("x", x + 12.0).coord("y", 18.5).text(name);
             let entry = all([style::marker(n, x, 14.0), label]);
             x += 40.0 + name.chars().count() as f64 * style::CHARACTER_WIDTH_PX;
             entry
@@ -109,26 +112,36 @@ impl PercentileChart {
 }
 
 fn limit_line(axes: &Axes, limit: f64) -> Markup {
-    let x = axes.x_at(limit.log10().max(axes.x.low).min(axes.x.high));
-    let line = tag("line").with("class", "event").at("x1", x).at("x2", x);
-    line.at("y1", axes.top).at("y2", axes.bottom()).empty()
+    let x = axes.x_px(limit.log10().max(axes.x.low).min(axes.x.high));
+    let line = tag("line")
+        .attr("class", "event")
+        .coord("x1", x)
+        .coord("x2", x);
+    line.coord("y1", axes.top)
+        .coord("y2", axes.bottom())
+        .empty()
 }
 
 /// Draws a line and a label at each power of ten.
 fn draw_grid(axes: &Axes) -> Markup {
     let (low, high) = (axes.x.low as i32, axes.x.high as i32);
     all((low..=high).map(|exponent| {
-        let x = axes.x_at(f64::from(exponent));
-        let line = tag("line").with("class", "grid").at("x1", x).at("x2", x);
+        let x = axes.x_px(f64::from(exponent));
+        let line = tag("line")
+            .attr("class", "grid")
+            .coord("x1", x)
+            .coord("x2", x);
         let label = tag("text")
-            .with("class", "tick")
-            .with("text-anchor", "middle");
+            .attr("class", "tick")
+            .attr("text-anchor", "middle");
         let decimals = usize::try_from(-exponent).unwrap_or(0);
         all([
-            line.at("y1", axes.top).at("y2", axes.bottom()).empty(),
+            line.coord("y1", axes.top)
+                .coord("y2", axes.bottom())
+                .empty(),
             label
-                .at("x", x)
-                .at("y", axes.bottom() + 20.0)
+                .coord("x", x)
+                .coord("y", axes.bottom() + 20.0)
                 .text(format!("{:.decimals$}", 10_f64.powi(exponent))),
         ])
     }))
@@ -136,25 +149,25 @@ fn draw_grid(axes: &Axes) -> Markup {
 
 /// Draws one row at height `y`: its name, and its percentile markers joined by a line.
 fn draw(axes: &Axes, row: &PercentileRow, y: f64) -> Markup {
-    let name = tag("text").with("class", "tick").with("text-anchor", "end");
-    let name = name.at("x", axes.left - 14.0).at("y", y + 4.5);
+    let name = tag("text").attr("class", "tick").attr("text-anchor", "end");
+    let name = name.coord("x", axes.left - 14.0).coord("y", y + 4.5);
     let to_pixels = |value: f64| {
         let exponent = if value > 0.0 {
             value.log10()
         } else {
             axes.x.low
         };
-        (axes.x_at(exponent.clamp(axes.x.low, axes.x.high)), y)
+        (axes.x_px(exponent.clamp(axes.x.low, axes.x.high)), y)
     };
     let points: Vec<_> = row.values.iter().map(|value| to_pixels(*value)).collect();
-    let line = tag("path").with("class", "line faint");
+    let line = tag("path").attr("class", "line faint");
     let marks = points
         .iter()
         .enumerate()
         .map(|(n, at)| style::marker(n, at.0, at.1));
     all([
         name.text(&row.name),
-        line.with("d", style::path(points.iter().copied())).empty(),
+        line.attr("d", style::path(points.iter().copied())).empty(),
     ]
     .into_iter()
     .chain(marks))
@@ -174,7 +187,7 @@ mod tests {
     fn labels_each_power_of_ten_and_handles_zero() {
         let chart = PercentileChart {
             limits: Vec::new(),
-            names: ["half", "nine of ten"].map(str::to_owned).to_vec(),
+            percentile_names: ["half", "nine of ten"].map(str::to_owned).to_vec(),
             rows: vec![PercentileRow {
                 name: "lease <to> start".to_owned(),
                 values: vec![0.0, 0.02, 300.0],

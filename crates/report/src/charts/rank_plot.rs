@@ -16,7 +16,7 @@ pub struct RankPlot {
     /// A description of the chart in a sentence or two.
     pub description: String,
     /// The names of the ranks, lowest first.
-    pub ranks: Vec<String>,
+    pub rank_names: Vec<String>,
     /// The rank of each replica at the start and after each round. All replicas have equally many entries.
     pub paths: Vec<Vec<usize>>,
 }
@@ -36,9 +36,9 @@ impl RankPlot {
             left: LEFT_PX,
             top: legend_height + 20.0,
             width: WIDTH_PX,
-            height: ROW_PX * self.ranks.len().max(2).saturating_sub(1) as f64,
+            height: ROW_PX * self.rank_names.len().max(2).saturating_sub(1) as f64,
             x: Scale::new(0.0, rounds as f64),
-            y: Scale::new(0.0, self.ranks.len().max(2).saturating_sub(1) as f64),
+            y: Scale::new(0.0, self.rank_names.len().max(2).saturating_sub(1) as f64),
         };
         // The x axis is drawn a little below the lowest rank.
         let base = Axes {
@@ -54,11 +54,11 @@ impl RankPlot {
             height: axes.bottom() + 68.0,
             elements: vec![
                 legend,
-                self.rows(&axes),
+                self.draw_grid(&axes),
                 base.bottom_axis(&axes.x.ticks_whole(10), "rounds"),
                 all(self
                     .drawing_order()
-                    .map(|replica| self.path(&axes, replica))),
+                    .map(|replica| self.draw_replica(&axes, replica))),
             ],
         }
     }
@@ -73,7 +73,7 @@ impl RankPlot {
                 path.last(),
             ];
             table.push(ranks.map(|rank| {
-                rank.and_then(|rank| self.ranks.get(*rank))
+                rank.and_then(|rank| self.rank_names.get(*rank))
                     .cloned()
                     .unwrap_or_default()
             }));
@@ -82,22 +82,22 @@ impl RankPlot {
     }
 
     /// Returns the indices of the first and last replica, which are drawn in bold.
-    fn emphasized(&self) -> Vec<usize> {
+    fn highlighted_replicas(&self) -> Vec<usize> {
         let last = self.paths.len().saturating_sub(1);
         if last == 0 { vec![0] } else { vec![0, last] }
     }
 
     fn legend_entries(&self) -> Vec<LegendEntry> {
         let names = ["started coldest", "started hottest"];
-        let highlighted =
-            self.emphasized()
-                .into_iter()
-                .zip(names)
-                .enumerate()
-                .map(|(n, (replica, name))| LegendEntry {
-                    label: format!("replica {replica}, {name}"),
-                    style: SeriesStyle::StrongLine(n),
-                });
+        let highlighted = self
+            .highlighted_replicas()
+            .into_iter()
+            .zip(names)
+            .enumerate()
+            .map(|(n, (replica, name))| LegendEntry {
+                label: format!("replica {replica}, {name}"),
+                style: SeriesStyle::StrongLine(n),
+            });
         let others = LegendEntry {
             label: "the others, numbered at both ends".to_owned(),
             style: SeriesStyle::FaintLine,
@@ -105,17 +105,20 @@ impl RankPlot {
         highlighted.chain([others]).collect()
     }
 
-    fn rows(&self, axes: &Axes) -> Markup {
-        let rows = self.ranks.iter().enumerate().map(|(rank, name)| {
-            let y = axes.y_at(rank as f64);
+    fn draw_grid(&self, axes: &Axes) -> Markup {
+        let rows = self.rank_names.iter().enumerate().map(|(rank, name)| {
+            let y = axes.y_px(rank as f64);
             let line = tag("line")
-                .with("class", "grid")
-                .at("x1", axes.left)
-                .at("x2", axes.right());
-            let label = tag("text").with("class", "tick").with("text-anchor", "end");
+                .attr("class", "grid")
+                .coord("x1", axes.left)
+                .coord("x2", axes.right());
+            let label = tag("text").attr("class", "tick").attr("text-anchor", "end");
             all([
-                line.at("y1", y).at("y2", y).empty(),
-                label.at("x", axes.left - 26.0).at("y", y + 4.5).text(name),
+                line.coord("y1", y).coord("y2", y).empty(),
+                label
+                    .coord("x", axes.left - 26.0)
+                    .coord("y", y + 4.5)
+                    .text(name),
             ])
         });
         all(rows.chain([axes.left_title("temperature")]))
@@ -123,7 +126,7 @@ impl RankPlot {
 
     /// Returns the replica indices, with the highlighted replicas last so that they are on top.
     fn drawing_order(&self) -> impl Iterator<Item = usize> + use<> {
-        let highlighted = self.emphasized();
+        let highlighted = self.highlighted_replicas();
         let replica_count = self.paths.len();
         let others = (0..replica_count).filter({
             let highlighted = highlighted.clone();
@@ -134,22 +137,22 @@ impl RankPlot {
             .filter(move |replica| *replica < replica_count)
     }
 
-    fn path(&self, axes: &Axes, replica: usize) -> Markup {
+    fn draw_replica(&self, axes: &Axes, replica: usize) -> Markup {
         let points: Vec<_> = self.paths[replica]
             .iter()
             .enumerate()
-            .map(|(round, rank)| axes.at(round as f64, *rank as f64))
+            .map(|(round, rank)| axes.point_px(round as f64, *rank as f64))
             .collect();
         let highlight_index = self
-            .emphasized()
+            .highlighted_replicas()
             .iter()
             .position(|emphasized| *emphasized == replica);
         let (style, class) = highlight_index.map_or((SeriesStyle::FaintLine, "tick"), |n| {
             (SeriesStyle::StrongLine(n), "direct")
         });
         let replica_label = |(x, y): (f64, f64), anchor: &str| {
-            let label = tag("text").with("class", class).with("text-anchor", anchor);
-            label.at("x", x).at("y", y + 4.5).text(replica)
+            let label = tag("text").attr("class", class).attr("text-anchor", anchor);
+            label.coord("x", x).coord("y", y + 4.5).text(replica)
         };
         let ends = points.first().zip(points.last()).map(|(first, last)| {
             all([
@@ -199,7 +202,7 @@ mod tests {
     fn every_replica_is_drawn_once_and_named_at_both_ends() {
         let plot = RankPlot {
             title: "RankPlot".to_owned(),
-            ranks: ["cold", "warm", "hot"].map(str::to_owned).to_vec(),
+            rank_names: ["cold", "warm", "hot"].map(str::to_owned).to_vec(),
             paths: vec![vec![0, 1, 1], vec![1, 0, 0], vec![2, 2, 2]],
             ..RankPlot::default()
         };

@@ -12,7 +12,7 @@ pub struct Scale {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Ticks {
     /// The tick positions, in ascending order.
-    pub at: Vec<f64>,
+    pub positions: Vec<f64>,
     decimals: usize,
     /// Whether the positions are base-10 logarithms of the labelled values.
     is_logarithmic: bool,
@@ -44,7 +44,7 @@ impl Scale {
     }
 
     /// Returns the position of `number`: 0 at the low end, 1 at the high end.
-    pub fn share(&self, number: f64) -> f64 {
+    pub fn fraction_of(&self, number: f64) -> f64 {
         (number - self.low) / (self.high - self.low)
     }
 
@@ -57,7 +57,7 @@ impl Scale {
         );
         let steps = (last - first).max(0.0) as u32;
         Ticks {
-            at: (0..=steps).map(|n| (first + f64::from(n)) * step).collect(),
+            positions: (0..=steps).map(|n| (first + f64::from(n)) * step).collect(),
             is_logarithmic: false,
             decimals: (-step.log10()).ceil().max(0.0) as usize,
         }
@@ -71,7 +71,7 @@ impl Scale {
         }
         let whole = (self.low.ceil() as i64)..=(self.high.floor() as i64);
         Ticks {
-            at: whole.map(|number| number as f64).collect(),
+            positions: whole.map(|number| number as f64).collect(),
             decimals: 0,
             is_logarithmic: false,
         }
@@ -125,7 +125,7 @@ mod tests {
 
     fn check(scale: Scale, expected: &str) {
         let ticks = scale.ticks(5);
-        let labels: Vec<_> = ticks.at.iter().map(|at| ticks.label(*at)).collect();
+        let labels: Vec<_> = ticks.positions.iter().map(|at| ticks.label(*at)).collect();
         assert_eq!(labels.join(" "), expected, "{scale:?}");
     }
 
@@ -144,7 +144,7 @@ mod tests {
     #[test]
     fn counts_have_no_fractions() {
         let ticks = Scale::new(0.0, 2.0).ticks_whole(5);
-        assert_eq!(ticks.at, [0.0, 1.0, 2.0]);
+        assert_eq!(ticks.positions, [0.0, 1.0, 2.0]);
         assert_eq!(ticks.label(1.0), "1");
     }
 
@@ -158,12 +158,12 @@ mod tests {
             Scale::around([7.0]),
         ] {
             assert!(
-                scale.high > scale.low && !scale.ticks(5).at.is_empty(),
+                scale.high > scale.low && !scale.ticks(5).positions.is_empty(),
                 "{scale:?}"
             );
         }
         assert_eq!(Scale::around([-83.0, -12.0]), Scale::new(-100.0, 0.0));
         // The scale is rounded up to 250, so 125 is in the middle.
-        assert_eq!(Scale::around([0.0, 240.0]).share(125.0), 0.5);
+        assert_eq!(Scale::around([0.0, 240.0]).fraction_of(125.0), 0.5);
     }
 }

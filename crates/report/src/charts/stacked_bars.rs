@@ -42,15 +42,15 @@ impl StackedBarChart {
                 style: SeriesStyle::Area(n),
             })
             .collect();
-        let left = self.left();
+        let left = self.left_margin();
         let (legend, legend_height) = match entries.len() {
             0 | 1 => (Markup::default(), 0.0),
             _ => style::legend(id, &entries, left, 4.0, FIGURE_WIDTH_PX - left),
         };
         let axes = self.axes(left, legend_height + 12.0);
         let rows = self.rows.iter().enumerate().map(|(n, row)| {
-            let middle = axes.top + ROW_PX * (n as f64 + 0.5);
-            draw(id, &axes, row, middle)
+            let center_y = axes.top + ROW_PX * (n as f64 + 0.5);
+            draw(id, &axes, row, center_y)
         });
         let elements = vec![
             style::hatch_patterns(id, self.segments.len()),
@@ -94,19 +94,19 @@ impl StackedBarChart {
     }
 
     /// Returns the x position at which the bars start, leaving space for the longest label.
-    fn left(&self) -> f64 {
+    fn left_margin(&self) -> f64 {
         (self.max_label_width(|row| &row.name) + 20.0).max(LEFT_MIN_PX)
     }
 
     fn axes(&self, left: f64, top: f64) -> Axes {
-        let right = self.max_label_width(|row| &row.note) * BOLD_FACTOR + 16.0;
+        let right_margin = self.max_label_width(|row| &row.note) * BOLD_FACTOR + 16.0;
         let sums = self.rows.iter().map(|row| row.lengths.iter().sum::<f64>());
         let longest_bar = sums.filter(|sum| sum.is_finite()).fold(0.0, f64::max);
         let count = self.rows.len().max(1) as f64;
         Axes {
             left,
             top,
-            width: FIGURE_WIDTH_PX - left - right.max(RIGHT_MIN_PX),
+            width: FIGURE_WIDTH_PX - left - right_margin.max(RIGHT_MIN_PX),
             height: ROW_PX * count,
             x: Scale::new(0.0, longest_bar),
             y: Scale::new(0.0, count),
@@ -115,30 +115,37 @@ impl StackedBarChart {
 }
 
 fn grid_lines(axes: &Axes) -> Markup {
-    all(axes.x.ticks(5).at.into_iter().map(|number| {
-        let x = axes.x_at(number);
-        let line = tag("line").with("class", "grid").at("x1", x).at("x2", x);
-        line.at("y1", axes.top).at("y2", axes.bottom()).empty()
+    all(axes.x.ticks(5).positions.into_iter().map(|number| {
+        let x = axes.x_px(number);
+        let line = tag("line")
+            .attr("class", "grid")
+            .coord("x1", x)
+            .coord("x2", x);
+        line.coord("y1", axes.top)
+            .coord("y2", axes.bottom())
+            .empty()
     }))
 }
 
 /// Draws one bar with its name and its note.
-fn draw(id: &str, axes: &Axes, row: &StackedBar, middle: f64) -> Markup {
-    let name = tag("text").with("class", "tick").with("text-anchor", "end");
-    let name = name.at("x", axes.left - 10.0).at("y", middle + 4.5);
+fn draw(id: &str, axes: &Axes, row: &StackedBar, center_y: f64) -> Markup {
+    let name = tag("text").attr("class", "tick").attr("text-anchor", "end");
+    let name = name.coord("x", axes.left - 10.0).coord("y", center_y + 4.5);
     let mut elements = vec![name.text(truncate_label(&row.name))];
-    let (top, bottom) = (middle - 0.32 * ROW_PX, middle + 0.32 * ROW_PX);
-    let mut from = 0.0;
+    let (top, bottom) = (center_y - 0.32 * ROW_PX, center_y + 0.32 * ROW_PX);
+    let mut segment_start = 0.0;
     for (n, length) in row.lengths.iter().enumerate() {
         if length.is_finite() && *length > 0.0 {
-            let (left, right) = (axes.x_at(from), axes.x_at(from + length));
+            let (left, right) = (axes.x_px(segment_start), axes.x_px(segment_start + length));
             let corners = [(left, top), (right, top), (right, bottom), (left, bottom)];
             elements.push(style::hatched_area(id, n, style::path(corners) + "Z"));
-            from += length;
+            segment_start += length;
         }
     }
-    let note = tag("text").with("class", "direct");
-    let note = note.at("x", axes.x_at(from) + 10.0).at("y", middle + 4.5);
+    let note = tag("text").attr("class", "direct");
+    let note = note
+        .coord("x", axes.x_px(segment_start) + 10.0)
+        .coord("y", center_y + 4.5);
     elements.push(note.text(truncate_label(&row.note)));
     all(elements)
 }

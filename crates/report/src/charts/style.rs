@@ -17,21 +17,21 @@ fn dash_pattern(n: usize) -> &'static str {
 }
 
 /// Defines the hatch patterns of a figure with `count` series.
-pub fn hatch_patterns(figure: &str, count: usize) -> Markup {
+pub fn hatch_patterns(figure_id: &str, count: usize) -> Markup {
     let patterns = (0..count).map(|n| {
         let angle = [45, -45, 0, 90][n % 4];
         let background = tag("rect")
-            .with("class", "ground")
-            .at("width", 7.0)
-            .at("height", 7.0);
-        let line = tag("path").with("class", "hatch").with("d", "M0 0V7");
+            .attr("class", "ground")
+            .coord("width", 7.0)
+            .coord("height", 7.0);
+        let line = tag("path").attr("class", "hatch").attr("d", "M0 0V7");
         tag("pattern")
-            .with("id", format!("{figure}-hatch-{n}"))
-            .with("class", color_class(n))
-            .with("width", 7)
-            .with("height", 7)
-            .with("patternUnits", "userSpaceOnUse")
-            .with("patternTransform", format!("rotate({angle})"))
+            .attr("id", format!("{figure_id}-hatch-{n}"))
+            .attr("class", color_class(n))
+            .attr("width", 7)
+            .attr("height", 7)
+            .attr("patternUnits", "userSpaceOnUse")
+            .attr("patternTransform", format!("rotate({angle})"))
             .holding([background.empty(), line.empty()])
     });
     tag("defs").holding(patterns)
@@ -43,9 +43,9 @@ pub fn marker(n: usize, x: f64, y: f64) -> Markup {
     let (shape, r) = (n % 4, MARKER_RADIUS_PX);
     let corners = match shape {
         0 => {
-            let circle = tag("circle").at("cx", x).at("cy", y).at("r", r);
+            let circle = tag("circle").coord("cx", x).coord("cy", y).coord("r", r);
             return circle
-                .with("class", format!("mark {}", color_class(n)))
+                .attr("class", format!("mark {}", color_class(n)))
                 .empty();
         }
         1 => vec![
@@ -64,8 +64,8 @@ pub fn marker(n: usize, x: f64, y: f64) -> Markup {
     };
     let path = path(corners) + "Z";
     tag("path")
-        .with("class", format!("mark {}", color_class(n)))
-        .with("d", path)
+        .attr("class", format!("mark {}", color_class(n)))
+        .attr("d", path)
         .empty()
 }
 
@@ -82,8 +82,8 @@ pub fn path(points: impl IntoIterator<Item = (f64, f64)>) -> String {
 /// Moves label positions apart so that labels do not overlap.
 ///
 /// `preferred` must be sorted. Adjacent labels are placed at least `gap` apart, and no position
-/// exceeds `high` if space allows.
-pub fn spread_labels(preferred: &[f64], gap: f64, high: f64) -> Vec<f64> {
+/// exceeds `position_max` if space allows.
+pub fn spread_labels(preferred: &[f64], gap: f64, position_max: f64) -> Vec<f64> {
     let mut positions: Vec<f64> = Vec::with_capacity(preferred.len());
     for position in preferred {
         let first_free = positions
@@ -91,7 +91,7 @@ pub fn spread_labels(preferred: &[f64], gap: f64, high: f64) -> Vec<f64> {
             .map_or(f64::NEG_INFINITY, |before| before + gap);
         positions.push(position.max(first_free));
     }
-    let mut bound = high;
+    let mut bound = position_max;
     for position in positions.iter_mut().rev() {
         *position = position.min(bound);
         bound = *position - gap;
@@ -101,7 +101,7 @@ pub fn spread_labels(preferred: &[f64], gap: f64, high: f64) -> Vec<f64> {
 
 /// Draws a legend that wraps at `width`; returns it with its height.
 pub fn legend(
-    figure: &str,
+    figure_id: &str,
     entries: &[LegendEntry],
     left: f64,
     top: f64,
@@ -116,10 +116,10 @@ pub fn legend(
             x = left;
             y += LEGEND_ROW_PX;
         }
-        elements.push(entry.style.draw(figure, x, y));
+        elements.push(entry.style.draw_legend_sample(figure_id, x, y));
         let label = tag("text")
-            .at("x", x + SAMPLE_WIDTH_PX + 8.0)
-            .at("y", y + 4.5);
+            .coord("x", x + SAMPLE_WIDTH_PX + 8.0)
+            .coord("y", y + 4.5);
         elements.push(label.text(&entry.label));
         x += entry_width;
     }
@@ -165,12 +165,12 @@ impl SeriesStyle {
             }
             SeriesStyle::StrongLine(n) => dashed(format!("line strong {}", color_class(n)), n),
             SeriesStyle::ColoredLine(class, n) => dashed(format!("line {class}"), n),
-            SeriesStyle::FaintLine => tag("path").with("class", "line faint"),
+            SeriesStyle::FaintLine => tag("path").attr("class", "line faint"),
         };
-        line.with("d", path).empty()
+        line.attr("d", path).empty()
     }
 
-    fn draw(self, figure: &str, x: f64, y: f64) -> Markup {
+    fn draw_legend_sample(self, figure_id: &str, x: f64, y: f64) -> Markup {
         match self {
             SeriesStyle::Area(n) => {
                 let corners = [
@@ -179,7 +179,7 @@ impl SeriesStyle {
                     (x + SAMPLE_WIDTH_PX, y + 7.0),
                     (x, y + 7.0),
                 ];
-                hatched_area(figure, n, path(corners) + "Z")
+                hatched_area(figure_id, n, path(corners) + "Z")
             }
             SeriesStyle::Line(_)
             | SeriesStyle::StrongLine(_)
@@ -189,18 +189,18 @@ impl SeriesStyle {
     }
 }
 
-/// Draws an area with the hatch of series `n`; `figure` is the id whose patterns it uses.
-pub fn hatched_area(figure: &str, n: usize, outline: String) -> Markup {
-    let area = tag("path").with("class", format!("area {}", color_class(n)));
-    area.with("fill", format!("url(#{figure}-hatch-{n})"))
-        .with("d", outline)
+/// Draws an area with the hatch of series `n`; `figure_id` is the id whose patterns it uses.
+pub fn hatched_area(figure_id: &str, n: usize, outline: String) -> Markup {
+    let area = tag("path").attr("class", format!("area {}", color_class(n)));
+    area.attr("fill", format!("url(#{figure_id}-hatch-{n})"))
+        .attr("d", outline)
         .empty()
 }
 
 fn dashed(class: String, n: usize) -> Tag {
     tag("path")
-        .with("class", class)
-        .with("stroke-dasharray", dash_pattern(n))
+        .attr("class", class)
+        .attr("stroke-dasharray", dash_pattern(n))
 }
 
 /// Width of the sample in a legend entry.

@@ -9,11 +9,11 @@ pub struct Buckets {
     /// Start of the first bucket, in Unix milliseconds. Zero before the first event.
     pub begin_ms: u64,
     /// The width of a bucket in milliseconds.
-    pub span_ms: u64,
+    pub width_ms: u64,
     /// The time of the last event.
     pub end_ms: u64,
     /// Consecutive buckets, starting at `begin_ms`.
-    pub spans: Vec<Bucket>,
+    pub entries: Vec<Bucket>,
 }
 
 /// The activity in one time interval.
@@ -41,17 +41,17 @@ impl Buckets {
     /// Extends the time range to include `at_ms`, merging buckets if there would be too many.
     pub fn extend_to(&mut self, at_ms: u64) {
         if self.begin_ms == 0 {
-            (self.begin_ms, self.span_ms) = (at_ms, INITIAL_WIDTH_MS);
+            (self.begin_ms, self.width_ms) = (at_ms, INITIAL_WIDTH_MS);
         }
         self.end_ms = self.end_ms.max(at_ms);
-        while (self.end_ms - self.begin_ms) / self.span_ms >= BUCKETS_MAX {
-            self.span_ms *= 2;
-            let pairs = self.spans.chunks(2).map(|pair| {
+        while (self.end_ms - self.begin_ms) / self.width_ms >= BUCKETS_MAX {
+            self.width_ms *= 2;
+            let pairs = self.entries.chunks(2).map(|pair| {
                 let mut sum = Bucket::default();
                 pair.iter().for_each(|bucket| sum.add(bucket));
                 sum
             });
-            self.spans = pairs.collect();
+            self.entries = pairs.collect();
         }
     }
 
@@ -70,7 +70,7 @@ impl Buckets {
         // Spread the run time over the buckets during which the task ran.
         let mut from = ended_ms.saturating_sub(wall_ms).max(self.begin_ms);
         while from < ended_ms {
-            let next = self.begin_ms + ((from - self.begin_ms) / self.span_ms + 1) * self.span_ms;
+            let next = self.begin_ms + ((from - self.begin_ms) / self.width_ms + 1) * self.width_ms;
             let until = next.min(ended_ms);
             self.bucket_at(from).running_ms += until - from;
             from = until;
@@ -78,12 +78,12 @@ impl Buckets {
     }
 
     fn bucket_at(&mut self, at_ms: u64) -> &mut Bucket {
-        let index = (at_ms.max(self.begin_ms) - self.begin_ms) / self.span_ms;
+        let index = (at_ms.max(self.begin_ms) - self.begin_ms) / self.width_ms;
         let index = index as usize;
-        if index >= self.spans.len() {
-            self.spans.resize(index + 1, Bucket::default());
+        if index >= self.entries.len() {
+            self.entries.resize(index + 1, Bucket::default());
         }
-        &mut self.spans[index]
+        &mut self.entries[index]
     }
 }
 
@@ -95,7 +95,7 @@ pub struct Slots {
     /// The changes in chronological order.
     pub changes: Vec<SlotChange>,
     /// Number of changes that were dropped after `CHANGES_MAX` was reached.
-    pub skipped: u64,
+    pub dropped_changes: u64,
 }
 
 /// A change in the number of slots at a site.
@@ -123,7 +123,7 @@ impl Slots {
                 * to_ms.saturating_sub(change.at_ms.max(from_ms)) as f64
                 / 1e3
         };
-        (self.skipped == 0).then(|| self.changes.iter().map(effect).sum())
+        (self.dropped_changes == 0).then(|| self.changes.iter().map(effect).sum())
     }
 
     /// Records the current slot count of a worker or foreman.
@@ -134,7 +134,7 @@ impl Slots {
             nonzero => self.current_slots.insert(peer, nonzero),
         };
         if self.changes.len() >= CHANGES_MAX {
-            self.skipped += 1;
+            self.dropped_changes += 1;
             return;
         }
         let first = (site.clone(), String::new());

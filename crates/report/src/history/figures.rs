@@ -22,10 +22,10 @@ pub fn over_time(history: &History, prediction: Option<&Prediction>) -> Panels {
     let total_s = (buckets.end_ms - buckets.begin_ms) as f64 / 1e3;
     let (unit_s, unit) = amounts::time_unit(total_s);
     let to_axis_time = |at_ms: u64| at_ms.saturating_sub(buckets.begin_ms) as f64 / 1e3 / unit_s;
-    let bucket_width = buckets.span_ms as f64 / 1e3 / unit_s;
+    let bucket_width = buckets.width_ms as f64 / 1e3 / unit_s;
     let steps = (0..)
         .map(|index| f64::from(index) * bucket_width)
-        .zip(&buckets.spans);
+        .zip(&buckets.entries);
     let running = (0..)
         .map(|index| f64::from(index) * bucket_width)
         .zip(running(history));
@@ -106,7 +106,7 @@ pub(super) fn running(history: &History) -> Vec<f64> {
             .filter(|last| last.at_ms < end_ms)
             .map(|last| last.phases.running as f64);
         let completed_run_ms = buckets
-            .spans
+            .entries
             .get(index)
             .map_or(0, |bucket| bucket.running_ms);
         (completed_run_ms as f64 / steps.step_ms as f64).max(latest_running.unwrap_or(sampled))
@@ -122,7 +122,7 @@ fn done(history: &History) -> Vec<f64> {
     let bucket_value = |index: usize| {
         done += history
             .buckets
-            .spans
+            .entries
             .get(index)
             .map_or(0, |bucket| bucket.done);
         let end_ms = steps.begin_ms + (index as u64 + 1) * steps.step_ms;
@@ -137,14 +137,14 @@ fn done(history: &History) -> Vec<f64> {
 /// Returns one time step per bucket, extended to reach the last load sample.
 fn bucket_steps(history: &History) -> Steps {
     let buckets = &history.buckets;
-    let step_ms = buckets.span_ms.max(1);
+    let step_ms = buckets.width_ms.max(1);
     let sampled = history
         .load
         .samples()
         .last()
         .map(|last| last.at_ms.saturating_sub(buckets.begin_ms) / step_ms);
     let count = buckets
-        .spans
+        .entries
         .len()
         .max(sampled.unwrap_or(0).min(SAMPLED_STEPS_MAX) as usize);
     Steps {
@@ -160,9 +160,9 @@ const SAMPLED_STEPS_MAX: u64 = 1_000;
 
 /// Draws the size of each pool (a group of workers that a foreman starts). Falls back to slots per
 /// site if any site reported no pools, as is the case with earlier releases.
-fn workers_panel(history: &History, time: impl Fn(u64) -> f64) -> Option<Panel> {
+fn workers_panel(history: &History, to_axis_time: impl Fn(u64) -> f64) -> Option<Panel> {
     let (pools, changes) = (&history.pools, &history.slots.changes);
-    let end = time(history.buckets.end_ms);
+    let end = to_axis_time(history.buckets.end_ms);
     let sites: BTreeSet<&str> = pools
         .pools
         .iter()
@@ -175,7 +175,7 @@ fn workers_panel(history: &History, time: impl Fn(u64) -> f64) -> Option<Panel> 
         .map(|(index, (label, size))| {
             let steps = pools.steps.iter().map(|(at_ms, workers)| {
                 (
-                    time(*at_ms),
+                    to_axis_time(*at_ms),
                     workers.get(index).copied().unwrap_or(0).into(),
                 )
             });
@@ -190,7 +190,7 @@ fn workers_panel(history: &History, time: impl Fn(u64) -> f64) -> Option<Panel> 
     {
         ("workers", pool_series.collect())
     } else {
-        ("slots of workers", slot_series(changes, end, &time))
+        ("slots of workers", slot_series(changes, end, &to_axis_time))
     };
     (!series.is_empty()).then(|| Panel {
         y_title: y_title.to_owned(),
@@ -200,7 +200,7 @@ fn workers_panel(history: &History, time: impl Fn(u64) -> f64) -> Option<Panel> 
 }
 
 /// Returns the slots of each site as a step function, all with the same steps.
-fn slot_series(changes: &[SlotChange], end: f64, time: impl Fn(u64) -> f64) -> Vec<Series> {
+fn slot_series(changes: &[SlotChange], end: f64, to_axis_time: impl Fn(u64) -> f64) -> Vec<Series> {
     let sites: BTreeSet<&str> = changes.iter().map(|change| change.site.as_str()).collect();
     // Downsample to at most `STEPS_MAX` steps, because a figure cannot show more.
     let stride = changes.len().div_ceil(STEPS_MAX).max(1);
@@ -212,7 +212,7 @@ fn slot_series(changes: &[SlotChange], end: f64, time: impl Fn(u64) -> f64) -> V
             for site in &sites {
                 let slots = current_slots.get(site).copied().unwrap_or(0);
                 let points = points.entry(site).or_default();
-                points.push((time(change.at_ms), slots as f64));
+                points.push((to_axis_time(change.at_ms), slots as f64));
             }
         }
     }
@@ -267,10 +267,10 @@ fn describe_changes(group: &[&SlotChange]) -> String {
         let SlotChange {
             site,
             name,
-            before_and_after: own,
+            before_and_after,
             ..
         } = only;
-        return match own {
+        return match before_and_after {
             (0, after) => format!("{site}/{name} came with {after} slots"),
             (before, 0) => format!("{site}/{name} left with {before} slots"),
             (before, after) => format!("{site}/{name} has {after} slots instead of {before}"),
@@ -321,7 +321,7 @@ pub fn run_times(history: &History) -> PercentileChart {
         description: "The first mark is the median run time, the last mark the maximum.".to_owned()
             + &notes.concat(),
         x_title: "seconds".to_owned(),
-        names: PERCENTILES
+        percentile_names: PERCENTILES
             .iter()
             .map(|(_, name)| (*name).to_owned())
             .collect(),
@@ -335,19 +335,24 @@ fn straggler_limits(history: &History) -> (Vec<f64>, Vec<String>) {
     let mut categories: Vec<_> = history
         .categories
         .iter()
-        .filter(|(_, work)| work.done > 0)
+        .filter(|(_, stats)| stats.done > 0)
         .collect();
-    categories.sort_by_key(|(_, work)| std::cmp::Reverse(work.done));
-    let limits = categories.into_iter().take(LIMITS_MAX).map(|(name, work)| {
-        let factor = f64::from(work.fast_abort_percent.unwrap_or(STRAGGLER_PERCENT)) / 100.0;
-        let limit = factor * work.run_times.mean();
-        let of = if name.is_empty() { "" } else { " of " };
-        let (time, name) = (amounts::seconds(limit), truncate_cell(name));
-        (
-            limit,
-            format!(" A dashed line marks stragglers{of}{name}: {time}, {factor} times the mean."),
-        )
-    });
+    categories.sort_by_key(|(_, stats)| std::cmp::Reverse(stats.done));
+    let limits = categories
+        .into_iter()
+        .take(LIMITS_MAX)
+        .map(|(name, stats)| {
+            let factor = f64::from(stats.fast_abort_percent.unwrap_or(STRAGGLER_PERCENT)) / 100.0;
+            let limit = factor * stats.run_times.mean();
+            let of = if name.is_empty() { "" } else { " of " };
+            let (time, name) = (amounts::seconds(limit), truncate_cell(name));
+            (
+                limit,
+                format!(
+                    " A dashed line marks stragglers{of}{name}: {time}, {factor} times the mean."
+                ),
+            )
+        });
     limits.unzip()
 }
 

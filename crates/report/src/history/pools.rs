@@ -18,7 +18,7 @@ pub struct PoolSizes {
     /// The peak number of hosts. A host with workers of two pools counts twice.
     pub hosts_max: u64,
     /// Changes within this many milliseconds are merged into one step.
-    step_ms: u64,
+    merge_window_ms: u64,
 }
 
 impl PoolSizes {
@@ -40,7 +40,7 @@ impl PoolSizes {
         self.add_step(at_ms, sizes.map(|size| size.workers).collect());
         // Halve the time resolution until the steps fit the limit.
         while self.steps.len() > STEPS_MAX {
-            self.step_ms = self.step_ms.saturating_mul(2).max(1);
+            self.merge_window_ms = self.merge_window_ms.saturating_mul(2).max(1);
             for (at_ms, workers) in std::mem::take(&mut self.steps) {
                 self.add_step(at_ms, workers);
             }
@@ -50,7 +50,7 @@ impl PoolSizes {
     fn add_step(&mut self, at_ms: u64, workers: Vec<u32>) {
         let last_ms = self.steps.keys().next_back().copied();
         let merge_into_ms =
-            last_ms.filter(|last_ms| at_ms.saturating_sub(*last_ms) <= self.step_ms);
+            last_ms.filter(|last_ms| at_ms.saturating_sub(*last_ms) <= self.merge_window_ms);
         self.steps.insert(merge_into_ms.unwrap_or(at_ms), workers);
     }
 }

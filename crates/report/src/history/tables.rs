@@ -25,21 +25,21 @@ pub fn totals(history: &History, prediction: Option<&Prediction>) -> Table {
         );
     };
     let times = history.run_times();
-    row("tasks assigned", count(history.attempts), |run| {
-        count(run.assigned)
+    row("tasks assigned", count(history.attempts), |simulated| {
+        count(simulated.assigned)
     });
-    row("results received", count(history.done), |run| {
-        count(run.received)
+    row("results received", count(history.done), |simulated| {
+        count(simulated.received)
     });
     let goodput = share(history.done as f64, history.attempts as f64);
-    row("goodput, by attempts", percent(goodput), |run| {
-        percent(share(run.received as f64, run.assigned as f64))
+    row("goodput, by attempts", percent(goodput), |simulated| {
+        percent(share(simulated.received as f64, simulated.assigned as f64))
     });
-    row("mean run time", seconds(times.mean()), |run| {
-        seconds(run.run_time_mean_s)
+    row("mean run time", seconds(times.mean()), |simulated| {
+        seconds(simulated.run_time_mean_s)
     });
-    row("deviation", seconds(times.deviation()), |run| {
-        seconds(run.run_time_deviation_s)
+    row("deviation", seconds(times.deviation()), |simulated| {
+        seconds(simulated.run_time_deviation_s)
     });
     row("workers", count(history.hosts() as u64), |_| String::new());
     if history.pools.hosts_max > 0 {
@@ -59,10 +59,10 @@ pub fn files(history: &History) -> Table {
         "Files of tasks; a shared input counts for each task",
         ["site", "inputs", "outputs"],
     );
-    for (site, work) in &history.sites {
-        if work.input_bytes > 0 || work.output_bytes > 0 {
+    for (site, stats) in &history.sites {
+        if stats.input_bytes > 0 || stats.output_bytes > 0 {
             let [inputs, outputs] =
-                [work.input_bytes, work.output_bytes].map(|bytes| amounts::bytes(bytes as f64));
+                [stats.input_bytes, stats.output_bytes].map(|bytes| amounts::bytes(bytes as f64));
             table.push([site.clone(), inputs, outputs]);
         }
     }
@@ -71,15 +71,15 @@ pub fn files(history: &History) -> Table {
 
 /// Tabulates task statistics by category.
 pub fn summary(history: &History) -> Table {
-    work_table("Tasks by category", "category", &history.categories)
+    stats_table("Tasks by category", "category", &history.categories)
 }
 
 /// Tabulates task statistics by site.
 pub fn sites(history: &History) -> Table {
-    work_table("Tasks by site", "site", &history.sites)
+    stats_table("Tasks by site", "site", &history.sites)
 }
 
-fn work_table(title: &str, first_column: &str, groups: &BTreeMap<String, TaskStats>) -> Table {
+fn stats_table(title: &str, first_column: &str, groups: &BTreeMap<String, TaskStats>) -> Table {
     let columns = [
         first_column,
         "done",
@@ -92,25 +92,25 @@ fn work_table(title: &str, first_column: &str, groups: &BTreeMap<String, TaskSta
         "workers",
     ];
     let mut table = Table::new(title, columns);
-    for (name, work) in groups {
+    for (name, stats) in groups {
         let name = if name.is_empty() { "(none)" } else { name };
-        table.push(work_cells(name, work));
+        table.push(stats_cells(name, stats));
     }
     table
 }
 
-fn work_cells(name: &str, work: &TaskStats) -> Vec<String> {
-    let times = &work.run_times;
+fn stats_cells(name: &str, stats: &TaskStats) -> Vec<String> {
+    let times = &stats.run_times;
     vec![
         truncate_cell(name),
-        count(work.done),
-        count(work.failed),
+        count(stats.done),
+        count(stats.failed),
         seconds(times.mean()),
         seconds(times.deviation()),
         seconds(times.longest),
-        seconds(work.core_s),
-        amounts::bytes(work.memory_bytes as f64),
-        count(work.hosts.len() as u64),
+        seconds(stats.core_s),
+        amounts::bytes(stats.memory_bytes as f64),
+        count(stats.hosts.len() as u64),
     ]
 }
 
@@ -134,7 +134,7 @@ pub fn attempts(history: &History) -> Table {
         "cancelled".to_owned(),
         history.cancelled - history.cancelled_unassigned,
     );
-    for (cause, attempts) in &history.repeated {
+    for (cause, attempts) in &history.repeated_attempts {
         row(
             format!("repeated: {}", describe_named_loss(cause)),
             *attempts,
@@ -213,8 +213,8 @@ pub fn buckets_csv(history: &History) -> String {
     let buckets = &history.buckets;
     let running = super::figures::running(history).into_iter().enumerate();
     let rows = running.map(|(index, running)| {
-        let begin_s = (index as u64 * buckets.span_ms) as f64 / 1e3;
-        let bucket = buckets.spans.get(index).copied().unwrap_or_default();
+        let begin_s = (index as u64 * buckets.width_ms) as f64 / 1e3;
+        let bucket = buckets.entries.get(index).copied().unwrap_or_default();
         vec![
             begin_s.to_string(),
             bucket.submitted.to_string(),
@@ -229,11 +229,11 @@ pub fn buckets_csv(history: &History) -> String {
 /// Joins `text` into one line and truncates it to fit a table cell.
 pub(crate) fn truncate_cell(text: &str) -> String {
     let text = text.lines().collect::<Vec<&str>>().join(" ");
-    match text.char_indices().nth(CELL_MAX) {
+    match text.char_indices().nth(CELL_CHARS_MAX) {
         Some((end, _)) => format!("{}\u{2026}", &text[..end]),
         None => text,
     }
 }
 
 /// The maximum number of characters in a table cell.
-const CELL_MAX: usize = 100;
+const CELL_CHARS_MAX: usize = 100;

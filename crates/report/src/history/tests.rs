@@ -34,18 +34,21 @@ fn a_log_is_folded_into_counts_times_and_groups() {
         (history.submitted, history.done, history.failed),
         (10, 9, 1)
     );
-    assert_eq!((history.attempts, history.repeated["evicted"]), (11, 1));
     assert_eq!(
-        history.unreadable, 1,
+        (history.attempts, history.repeated_attempts["evicted"]),
+        (11, 1)
+    );
+    assert_eq!(
+        history.unreadable_lines, 1,
         "only the truncated last line is unreadable"
     );
     // 9 tasks * 10 s * 2 cores, plus 1 s on one core.
     assert!((history.core_s - 181.0).abs() < 0.1);
     let running: u64 = history
         .buckets
-        .spans
+        .entries
         .iter()
-        .map(|span| span.running_ms)
+        .map(|bucket| bucket.running_ms)
         .sum();
     assert_eq!(running, 91_000, "the buckets add up to the total run time");
     let times = &history.sites["a"].run_times;
@@ -108,9 +111,9 @@ fn a_month_of_events_fits_in_bounded_buckets() {
     for minute in 0..45_000_u64 {
         buckets.add_ended(1_000_000 + 60_000 * minute, 30_000, true);
     }
-    assert!(buckets.spans.len() <= 800);
+    assert!(buckets.entries.len() <= 800);
     assert_eq!(
-        buckets.spans.iter().map(|span| span.done).sum::<u64>(),
+        buckets.entries.iter().map(|span| span.done).sum::<u64>(),
         45_000
     );
 }

@@ -39,12 +39,12 @@ pub struct Site<'a> {
     /// The summary from a master connected to the site, or else from the catalog.
     pub summary: &'a SiteActivity,
     /// The load of each project that is connected to the site.
-    pub shares: Vec<Share<'a>>,
+    pub project_loads: Vec<ProjectLoad<'a>>,
 }
 
 /// The tasks of one project at one site.
 #[derive(Debug)]
-pub struct Share<'a> {
+pub struct ProjectLoad<'a> {
     /// An index into `Federation::projects`.
     pub project: usize,
     /// The site that forwards the tasks, or empty if the link is direct.
@@ -75,7 +75,7 @@ impl<'a> Federation<'a> {
             .flat_map(|catalog| catalog.sites.values());
         let site = |summary| Site {
             summary,
-            shares: Vec::new(),
+            project_loads: Vec::new(),
         };
         let mut sites: BTreeMap<&str, Site<'_>> = catalog_sites
             .map(|summary| (summary.site.as_str(), site(summary)))
@@ -90,11 +90,11 @@ impl<'a> Federation<'a> {
                 // Use this master's summary if it is the first master to report the site, which
                 // replaces the catalog's summary, or if the summary so far says that the site does
                 // not answer.
-                if entry.shares.is_empty() || entry.summary.is_silent {
+                if entry.project_loads.is_empty() || entry.summary.is_silent {
                     entry.summary = summary;
                 }
                 let (parent_site, load) = (summary.parent_site.as_str(), summary.load());
-                entry.shares.push(Share {
+                entry.project_loads.push(ProjectLoad {
                     project,
                     parent_site,
                     load,

@@ -26,7 +26,7 @@ use crate::markup::{Markup, tag, text};
 pub fn navigation(current: &str) -> Markup {
     let links = PAGES.map(|(page, name)| nav_link(&format!("./{page}"), name, page == current));
     let links = links.into_iter().chain([link("/federation", "Federation")]);
-    tag("nav").with("aria-label", "Pages").holding(links)
+    tag("nav").attr("aria-label", "Pages").holding(links)
 }
 
 /// Renders the federation page's navigation bar. It links to the project pages only if the server
@@ -35,7 +35,7 @@ pub fn federation_navigation(has_project: bool) -> Markup {
     let pages = PAGES.into_iter().filter(|_| has_project);
     let links = pages.map(|(page, name)| link(&format!("/{page}"), name));
     let links = links.chain([nav_link("/federation", "Federation", true)]);
-    tag("nav").with("aria-label", "Pages").holding(links)
+    tag("nav").attr("aria-label", "Pages").holding(links)
 }
 
 /// Renders a warning if the master is not responding.
@@ -48,15 +48,15 @@ pub fn unreachable_alert(project: &LiveProject) -> Markup {
                 "The master does not answer: {error}. This page shows the last numbers received."
             );
             tag("p")
-                .with("class", "alert")
-                .with("role", "alert")
+                .attr("class", "alert")
+                .attr("role", "alert")
                 .text(message)
         })
 }
 
 /// Renders a highlighted warning paragraph.
 pub fn alert(message: &str) -> Markup {
-    tag("p").with("class", "alert").text(message)
+    tag("p").attr("class", "alert").text(message)
 }
 
 /// Returns the value of a URL query parameter.
@@ -75,14 +75,14 @@ fn address(page: &str, fields: &[(&str, &str)]) -> String {
 }
 
 fn link(address: &str, label: &str) -> Markup {
-    tag("a").with("href", address).text(label)
+    tag("a").attr("href", address).text(label)
 }
 
 /// Renders a navigation link, marked if it points to the current page.
 fn nav_link(address: &str, label: &str, is_current: bool) -> Markup {
-    let link = tag("a").with("href", address);
+    let link = tag("a").attr("href", address);
     let link = if is_current {
-        link.with("aria-current", "page")
+        link.attr("aria-current", "page")
     } else {
         link
     };
@@ -92,8 +92,8 @@ fn nav_link(address: &str, label: &str, is_current: bool) -> Markup {
 /// Renders a search form. The query parameters in `preserved` become hidden fields.
 fn search_form(page: &str, preserved: &[(&str, &str)], label: &str, search_text: &str) -> Markup {
     let field = |kind, name, value: &str| {
-        let input = tag("input").with("type", kind);
-        input.with("name", name).with("value", value).empty()
+        let input = tag("input").attr("type", kind);
+        input.attr("name", name).attr("value", value).empty()
     };
     let preserved = preserved.iter().filter(|(_, value)| !value.is_empty());
     let hidden = preserved.map(|(name, value)| field("hidden", *name, value));
@@ -102,8 +102,8 @@ fn search_form(page: &str, preserved: &[(&str, &str)], label: &str, search_text:
         field("search", "words", search_text),
     ]);
     let form = tag("form")
-        .with("action", format!("./{page}"))
-        .with("role", "search");
+        .attr("action", format!("./{page}"))
+        .attr("role", "search");
     form.holding(hidden.chain([label, tag("button").text("Filter")]))
 }
 

@@ -106,7 +106,7 @@ impl Replay {
         });
         let mut status = StatusReply {
             links: links.collect(),
-            losses: history.repeated.clone().into_iter().collect(),
+            losses: history.repeated_attempts.clone().into_iter().collect(),
             ..StatusReply::default()
         };
         (status.failed, status.pools) = (history.failed, pools.collect());

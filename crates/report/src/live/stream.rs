@@ -68,10 +68,10 @@ impl Steps {
                 }
                 // For example, if half of a sample with 60 s of run time falls into a step of 10 s,
                 // the sample adds 30 s / 10 s = 3 running tasks to that step.
-                let share = overlap_ms as f64 / sample.span_ms as f64 / self.step_ms as f64;
+                let weight = overlap_ms as f64 / sample.span_ms as f64 / self.step_ms as f64;
                 for (site, run_ms) in &sample.run_ms {
                     let steps = sites.entry(site).or_insert_with(|| vec![0.0; self.count]);
-                    steps[step] += *run_ms as f64 * share;
+                    steps[step] += *run_ms as f64 * weight;
                 }
             }
         }

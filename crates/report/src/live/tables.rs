@@ -105,15 +105,15 @@ pub fn workers<'a>(workers: impl IntoIterator<Item = &'a WorkerInfo>) -> Table {
     let mut table = Table::new("Workers", columns);
     let or_dash = |text: &str| if text.is_empty() { DASH } else { text }.to_owned();
     for worker in workers {
-        let (used, shape) = (&worker.used, &worker.shape);
+        let (used, capacity) = (&worker.used, &worker.shape);
         let format_usage = |used: String, total: String| {
             format!(
                 "{} of {total}",
                 if worker.is_estimate { DASH } else { &used }
             )
         };
-        let gpus =
-            (shape.gpus > 0).then(|| format_usage(used.gpus.to_string(), shape.gpus.to_string()));
+        let gpus = (capacity.gpus > 0)
+            .then(|| format_usage(used.gpus.to_string(), capacity.gpus.to_string()));
         table.push([
             worker.key.name.clone(),
             worker.key.site.clone(),
@@ -122,11 +122,11 @@ pub fn workers<'a>(workers: impl IntoIterator<Item = &'a WorkerInfo>) -> Table {
             or_dash(&worker.batch_job),
             format_usage(
                 cores(used.cores_milli.into()),
-                cores(shape.cores_milli.into()),
+                cores(capacity.cores_milli.into()),
             ),
             format_usage(
                 bytes(used.memory_bytes as f64),
-                bytes(shape.memory_bytes as f64),
+                bytes(capacity.memory_bytes as f64),
             ),
             or_dash(&gpus.unwrap_or_default()),
             or_dash(&time_left_of(worker)),
@@ -144,16 +144,16 @@ pub fn workers_csv<'a>(workers: impl IntoIterator<Item = &'a WorkerInfo>) -> Str
         used_memory_bytes gpus used_gpus seconds_left running";
     let mut table = Table::new("", columns.split(' '));
     for worker in workers {
-        let (key, used, shape) = (&worker.key, &worker.used, &worker.shape);
+        let (key, used, capacity) = (&worker.key, &worker.used, &worker.shape);
         let pool = pool_of_worker(&key.name).unwrap_or_default();
         let names = [&key.name, &key.site, &worker.host, pool, &worker.batch_job];
         let unless_estimated = |amount: f64| (!worker.is_estimate).then_some(amount);
         let numbers = [
-            Some(f64::from(shape.cores_milli) / 1e3),
+            Some(f64::from(capacity.cores_milli) / 1e3),
             unless_estimated(f64::from(used.cores_milli) / 1e3),
-            Some(shape.memory_bytes as f64),
+            Some(capacity.memory_bytes as f64),
             unless_estimated(used.memory_bytes as f64),
-            Some(shape.gpus.into()),
+            Some(capacity.gpus.into()),
             unless_estimated(used.gpus.into()),
             worker
                 .time_left

@@ -14,7 +14,7 @@ pub(super) fn project(status: StatusReply) -> LiveProject {
         name: "p".to_owned(),
         ..LiveProject::default()
     };
-    project.add(0, status);
+    project.set_overview_and_status(0, status);
     project
 }
 
@@ -52,7 +52,7 @@ fn the_rate_and_the_expected_end_follow_the_last_minute() {
     for second in 0..100_u32 {
         let mut status = status(1, "a");
         status.tasks.accounted = u64::from(second) * 90;
-        project.add(u64::from(second) * 1_000, status);
+        project.set_overview_and_status(u64::from(second) * 1_000, status);
     }
     assert_eq!(project.rate(), Some(90.0));
     // 540 000 open tasks at 90 tasks per second.
@@ -73,7 +73,7 @@ fn no_submit_is_expected_to_end_after_its_project() {
     for second in 0..100_u32 {
         let mut status = status(1, "a");
         status.tasks.accounted = u64::from(second) * 90;
-        project.add(u64::from(second) * 1_000, status);
+        project.set_overview_and_status(u64::from(second) * 1_000, status);
     }
     let submit = |done| SubmitProgress {
         open: 1_000,
@@ -97,7 +97,7 @@ fn cancelled_tasks_do_not_count_towards_the_rate() {
             activity: Some(Box::new(activity)),
             ..StatusReply::default()
         };
-        project.add(second * 1_000, status);
+        project.set_overview_and_status(second * 1_000, status);
     }
     assert_eq!(project.rate(), Some(0.0));
 }
@@ -106,7 +106,7 @@ fn cancelled_tasks_do_not_count_towards_the_rate() {
 fn overview_of_5000_workers_is_small_and_escapes_names() {
     let mut project = LiveProject::default();
     for second in 0..1_000_u32 {
-        project.add(
+        project.set_overview_and_status(
             u64::from(second) * 1_000,
             status(5_000, "<script>alert(1)</script>"),
         );
@@ -179,7 +179,7 @@ fn leases_beyond_slots_count_as_queued_for_older_masters() {
     let (mut project, mut status) = (LiveProject::default(), status(1, "a"));
     // The worker's 8 slots run 8 of these 100 tasks. The other 92 add to the 500 000 queued tasks.
     (status.tasks.leased, status.links[0].leased) = (100, 100);
-    project.add(0, status);
+    project.set_overview_and_status(0, status);
     assert_eq!(
         (project.phases().running, project.phases().queued),
         (8, 500_092)

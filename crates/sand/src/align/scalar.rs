@@ -34,14 +34,14 @@ impl ScoreMatrix {
         // A band is a diagonal strip of cells. Very low scores on both sides keep alignments in it.
         if let Method::Band {
             offset,
-            width: band,
+            width: band_radius,
         } = method
         {
             for j in 0..=height {
                 let middle = offset + j as i32;
                 let band_edges = [
-                    (middle + band + 1, AlignmentStep::First),
-                    (middle - band - 1, AlignmentStep::Second),
+                    (middle + band_radius + 1, AlignmentStep::First),
+                    (middle - band_radius - 1, AlignmentStep::Second),
                 ];
                 for (i, step) in band_edges {
                     if let Some(i) = usize::try_from(i).ok().filter(|i| *i <= width) {
@@ -55,10 +55,13 @@ impl ScoreMatrix {
                 Method::Parts | Method::Ends { .. } => (1, width as i32),
                 Method::Band {
                     offset,
-                    width: band,
+                    width: band_radius,
                 } => {
                     let middle = offset + j as i32;
-                    ((middle - band).max(1), (middle + band).min(width as i32))
+                    (
+                        (middle - band_radius).max(1),
+                        (middle + band_radius).min(width as i32),
+                    )
                 }
             };
             for i in from..=to {
@@ -106,9 +109,9 @@ impl ScoreMatrix {
         let (end, score) = match method {
             Method::Parts => self.best_local_end(),
             Method::Ends { .. } | Method::Band { .. } => {
-                let column = |j| self.get(self.size[0], j).0;
-                let row = |i| self.get(i, self.size[1]).0;
-                let best = best_end(method, self.size, column, row);
+                let last_column_score = |j| self.get(self.size[0], j).0;
+                let last_row_score = |i| self.get(i, self.size[1]).0;
+                let best = best_end(method, self.size, last_column_score, last_row_score);
                 best.unwrap_or_else(|| {
                     // No overlap has a positive score, so use the first row and the first column in
                     // which an overlap may end.

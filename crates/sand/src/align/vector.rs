@@ -17,13 +17,13 @@ pub struct Aligner {
     diagonals: [Vec<i16>; 3],
     /// The traceback steps of all diagonals, concatenated.
     steps: Vec<i8>,
-    first: Vec<i16>,
+    first_read: Vec<i16>,
     /// The second read, padded on both sides. It is reversed because j falls as i rises along a
     /// diagonal, and a SIMD load reads forwards.
-    second: Vec<i16>,
+    second_reversed: Vec<i16>,
     /// For local alignment (`Method::Parts`): `[0][i]` is the best score so far in column i, and
     /// `[1][i]` is the last diagonal on which that score occurred.
-    best: [Vec<i16>; 2],
+    column_best: [Vec<i16>; 2],
     /// `[0][j]` holds the scores of the last column, and `[1][i]` the scores of the last row.
     edge_scores: [Vec<i16>; 2],
 }
@@ -64,7 +64,7 @@ impl Aligner {
             diagonal.clear();
             diagonal.resize(width + 2 * LANES, 0);
         }
-        for best in &mut self.best {
+        for best in &mut self.column_best {
             best.clear();
             best.resize(width + 2 * LANES, 0);
         }
@@ -76,19 +76,21 @@ impl Aligner {
         if self.steps.len() < steps {
             self.steps.resize(steps, 0);
         }
-        self.first.clear();
-        self.first.extend(first.iter().map(|base| i16::from(*base)));
-        self.first.resize(width + LANES, NO_BASE);
-        self.second.clear();
-        self.second.resize(width + LANES, NO_BASE);
-        self.second
+        self.first_read.clear();
+        self.first_read
+            .extend(first.iter().map(|base| i16::from(*base)));
+        self.first_read.resize(width + LANES, NO_BASE);
+        self.second_reversed.clear();
+        self.second_reversed.resize(width + LANES, NO_BASE);
+        self.second_reversed
             .extend(second.iter().rev().map(|base| i16::from(*base)));
-        self.second.resize(2 * width + height + 3 * LANES, NO_BASE);
+        self.second_reversed
+            .resize(2 * width + height + 3 * LANES, NO_BASE);
     }
 
     fn compute_diagonal(&mut self, diagonal: usize, [width, height]: [usize; 2], method: Method) {
         // The first and last column in which this diagonal has a cell to compute.
-        let (mut low, mut high) = (
+        let (mut first_column, mut last_column) = (
             diagonal.saturating_sub(height).max(1),
             width.min(diagonal - 1),
         );
@@ -116,24 +118,34 @@ impl Aligner {
                     current[index] = OUT_OF_BAND_SCORE as i16;
                 }
             }
-            low = low.max(from.max(0) as usize);
-            high = high.min(to.max(0) as usize);
+            first_column = first_column.max(from.max(0) as usize);
+            last_column = last_column.min(to.max(0) as usize);
         }
-        let start = diagonal * (width + LANES);
+        let steps_start = diagonal * (width + LANES);
         // Index in `self.second` of the base that this diagonal pairs with i = 0.
         let second_offset = width + LANES + height - diagonal;
-        let mut index = low;
-        while index <= high {
-            self.compute_lanes(index, second_offset, start + index, diagonal, high, method);
+        let mut index = first_column;
+        while index <= last_column {
+            self.compute_lanes(
+                index,
+                second_offset,
+                steps_start + index,
+                diagonal,
+                last_column,
+                method,
+            );
             index += LANES;
         }
         let [current, ..] = &mut self.diagonals;
-        // The loop writes 16 cells at a time, so it may have overwritten the cell after `high`.
+        // The loop writes 16 cells at a time, so it may have overwritten the cell after `last_column`.
         // Restore that cell if it is the edge of the band or part of the top border.
-        if matches!(method, Method::Band { .. }) && high < width && high >= low {
-            current[high + 1] = OUT_OF_BAND_SCORE as i16;
+        if matches!(method, Method::Band { .. })
+            && last_column < width
+            && last_column >= first_column
+        {
+            current[last_column + 1] = OUT_OF_BAND_SCORE as i16;
         }
-        if diagonal <= width && high + 1 == diagonal {
+        if diagonal <= width && last_column + 1 == diagonal {
             current[diagonal] = top_border_score(diagonal as i32, method);
         }
         if let Some(j) = diagonal.checked_sub(width) {
@@ -153,12 +165,12 @@ impl Aligner {
         second_offset: usize,
         steps_offset: usize,
         diagonal: usize,
-        high: usize,
+        last_column: usize,
         method: Method,
     ) {
         let [current, previous, second_previous] = &mut self.diagonals;
-        let is_equal =
-            load(&self.first, index - 1).simd_eq(load(&self.second, second_offset + index));
+        let is_equal = load(&self.first_read, index - 1)
+            .simd_eq(load(&self.second_reversed, second_offset + index));
         let match_score = is_equal.select(i16x16::splat(2), i16x16::splat(-1));
         let from_diagonal = load(second_previous, index - 1) + match_score;
         let from_left = load(previous, index - 1) - i16x16::splat(1);
@@ -173,14 +185,18 @@ impl Aligner {
             let is_start = i16x16::splat(0).simd_gt(score);
             score = is_start.select(i16x16::splat(0), score);
             step = is_start.select(i16x16::splat(AlignmentStep::Start as i16), step);
-            let lanes = i16x16::splat(index as i16) + i16x16::from_array(LANE_INDICES);
-            let best = load(&self.best[0], index);
-            // Lanes beyond `high` are padding, and must not become the best.
-            let is_worse = best.simd_gt(score) | lanes.simd_gt(i16x16::splat(high as i16));
-            store(&mut self.best[0], index, is_worse.select(best, score));
-            let last = load(&self.best[1], index);
-            let last = is_worse.select(last, i16x16::splat(diagonal as i16));
-            store(&mut self.best[1], index, last);
+            let columns = i16x16::splat(index as i16) + i16x16::from_array(LANE_INDICES);
+            let best = load(&self.column_best[0], index);
+            // Lanes beyond `last_column` are padding, and must not become the best.
+            let is_worse = best.simd_gt(score) | columns.simd_gt(i16x16::splat(last_column as i16));
+            store(
+                &mut self.column_best[0],
+                index,
+                is_worse.select(best, score),
+            );
+            let best_diagonal = load(&self.column_best[1], index);
+            let best_diagonal = is_worse.select(best_diagonal, i16x16::splat(diagonal as i16));
+            store(&mut self.column_best[1], index, best_diagonal);
         }
         store(current, index, score);
         let step = i8x16::from_i16x16_truncate(step);
@@ -191,7 +207,11 @@ impl Aligner {
 
     /// Returns the highest-scoring cell. On a tie, the last in row-major order wins.
     fn best_local_end(&self) -> Option<([usize; 2], i32)> {
-        let columns = self.best[0].iter().zip(&self.best[1]).enumerate().skip(1);
+        let columns = self.column_best[0]
+            .iter()
+            .zip(&self.column_best[1])
+            .enumerate()
+            .skip(1);
         let ends = columns.filter(|(_, (_, diagonal))| **diagonal > 0);
         let ends = ends.map(|(i, (score, diagonal))| (*score, *diagonal as usize - i, i));
         ends.max().map(|(score, j, i)| ([i, j], i32::from(score)))

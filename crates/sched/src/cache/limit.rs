@@ -18,7 +18,7 @@ pub(super) struct CacheLimit {
     /// The limit inferred from an exceeded quota, and its expiry time.
     quota_limit: Option<(u64, Time)>,
     /// The peak size of the cache since the last measurement.
-    peak: u64,
+    peak_bytes: u64,
 }
 
 impl CacheLimit {
@@ -29,18 +29,18 @@ impl CacheLimit {
             space: DiskSpace::UNKNOWN,
             disk_limit: u64::MAX,
             quota_limit: None,
-            peak: 0,
+            peak_bytes: 0,
         }
     }
 
     /// Updates the peak size. Called before each eviction.
     pub fn note_size(&mut self, stored_bytes: u64) {
-        self.peak = self.peak.max(stored_bytes);
+        self.peak_bytes = self.peak_bytes.max(stored_bytes);
     }
 
     /// Applies a measurement that was made while the cache held `stored_bytes` bytes.
     pub fn set_space(&mut self, now: Time, space: DiskSpace, stored_bytes: u64) {
-        let peak = std::mem::replace(&mut self.peak, stored_bytes).max(stored_bytes);
+        let peak = std::mem::replace(&mut self.peak_bytes, stored_bytes).max(stored_bytes);
         (self.space, self.disk_limit) = (space, space.cache_limit(stored_bytes));
         // The quota's size is unknown, so assume that it equals the cache's peak size. After a
         // quota error at 800 MB, the cache gets 400 MB, and the rest is left for the user's other

@@ -17,7 +17,7 @@ impl Cache {
 
     /// Whether there is space to prefetch another file of this size.
     pub fn can_spare(&self, bytes: u64) -> bool {
-        self.bytes_needed + self.retained_bytes + bytes <= self.reserve_bytes_max()
+        self.pinned_bytes + self.retained_bytes + bytes <= self.reserve_bytes_max()
     }
 
     /// Whether the cache exceeds its limit although it has no idle file left.
@@ -27,7 +27,7 @@ impl Cache {
 
     /// Whether an input of a leased task is being downloaded.
     pub fn is_fetching_for_tasks(&self) -> bool {
-        self.awaited
+        self.missing_inputs
             .iter()
             .any(|digest| self.is_being_fetched(*digest))
     }

@@ -117,11 +117,11 @@ impl Scheduler {
         let prefetched = self.children.iter().map(|child| child.prefetched_leases());
         assert_eq!(
             prefetched.sum::<u64>(),
-            self.prefetched,
+            self.prefetched_count,
             "the prefetched total is the sum over all children"
         );
         let kinds = self.children.iter().map(|child| child.kind);
         let foremen = kinds.filter(|kind| *kind == ChildKind::Foreman).count();
-        assert_eq!(foremen, self.foremen as usize, "foremen are counted");
+        assert_eq!(foremen, self.foreman_count as usize, "foremen are counted");
     }
 }

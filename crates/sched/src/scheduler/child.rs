@@ -104,14 +104,14 @@ impl ClassLeases {
     /// that is too high would never be corrected: it prefetches so many tasks that no slot is ever
     /// free, and a probe needs a free slot. Long tasks are prefetched only to hide the overhead, so
     /// a shrinking estimate prefetches fewer of them, until a slot is free and a new probe starts.
-    pub fn end_probe(&mut self, task: u32, now: Time, wall: Option<Span>) {
+    pub fn end_probe(&mut self, task: u32, now: Time, run_time: Option<Span>) {
         if let Some((_, since)) = self.probe.take_if(|(probe, _)| *probe == task)
-            && let Some(wall) = wall
+            && let Some(run_time) = run_time
         {
-            let sample = now.since(since).0.saturating_sub(wall.0);
-            let before = Some(self.overhead.0).filter(|overhead| *overhead > 0);
-            self.overhead = Span(sample.midpoint(before.unwrap_or(sample)));
-        } else if wall >= Some(PREFETCH_MAX) {
+            let sample = now.since(since).0.saturating_sub(run_time.0);
+            let old_estimate = Some(self.overhead.0).filter(|overhead| *overhead > 0);
+            self.overhead = Span(sample.midpoint(old_estimate.unwrap_or(sample)));
+        } else if run_time >= Some(PREFETCH_MAX) {
             self.overhead.0 -=
                 self.overhead.0 / (OVERHEAD_DECAY_DIVISOR * u64::from(self.slots.max(1)));
         }
@@ -164,7 +164,7 @@ pub(super) struct Child {
     pub join_order: NonZeroU32,
     /// An id that changes whenever the child offers resources again after withdrawing them. A task
     /// that avoids this child stores the id, so the avoidance ends when the id changes.
-    pub offering_since: NonZeroU32,
+    pub offer_period_id: NonZeroU32,
     /// The index in the child table, which is reused after the child leaves.
     pub number: u32,
     /// Whether placement on this child is suspended.
@@ -211,7 +211,7 @@ pub(super) struct Child {
 
 impl Child {
     /// Creates a child that has offered nothing and holds nothing.
-    pub fn new(id: ChildId, kind: ChildKind, joined: NonZeroU32, number: u32) -> Self {
+    pub fn new(id: ChildId, kind: ChildKind, join_order: NonZeroU32, number: u32) -> Self {
         Self {
             id,
             kind,
@@ -223,8 +223,8 @@ impl Child {
             site_number: 0,
             name: String::new(),
             sites_below: Vec::new(),
-            join_order: joined,
-            offering_since: joined,
+            join_order,
+            offer_period_id: join_order,
             number,
             is_paused: false,
             is_retiring: false,
@@ -307,11 +307,11 @@ impl Child {
 
     /// Passes the end of a lease to a foreman's overhead estimate. `run_time` is `None` if the task
     /// did not run to completion.
-    pub fn end_probe(&mut self, class: u32, task: u32, now: Time, wall: Option<Span>) {
+    pub fn end_probe(&mut self, class: u32, task: u32, now: Time, run_time: Option<Span>) {
         if self.kind == ChildKind::Foreman
             && let Some(leases) = self.by_class.get_mut(class)
         {
-            leases.end_probe(task, now, wall);
+            leases.end_probe(task, now, run_time);
         }
     }
 
@@ -428,7 +428,7 @@ impl Child {
         let leases = self.class_leases(class, request);
         if leases.running == 0 {
             self.remove_prefetched(class);
-            classes.change_waiting(class, 0, 1);
+            classes.change_prefetched(class, 0, 1);
             return;
         }
         // Assume that the lease was running. If it was prefetched, `start_prefetched` refills the
@@ -441,7 +441,7 @@ impl Child {
             self.next_classes.pop_front();
             self.remove_prefetched(class);
             self.used.add(request);
-            classes.change_waiting(class, 0, 1);
+            classes.change_prefetched(class, 0, 1);
         } else {
             self.class_leases(class, request).running -= 1;
             classes.change_running(class, 0, 1);
@@ -479,7 +479,7 @@ impl Child {
             self.prefetched += leases.running;
             leases.prefetched += leases.running;
             classes.change_running(class, 0, leases.running);
-            classes.change_waiting(class, leases.running, 0);
+            classes.change_prefetched(class, leases.running, 0);
             leases.running = 0;
         }
         self.by_class = by_class;
@@ -524,10 +524,10 @@ impl Child {
     }
 
     /// Notes the largest input of a task that has ended.
-    pub fn note_ended_file(&mut self, file: u64) {
+    pub fn note_ended_task_input(&mut self, file: u64) {
         if self.kind == ChildKind::Foreman {
             self.ended_task_inputs.push_back(file);
-            if self.ended_task_inputs.len() > ENDED_FILES_MAX {
+            if self.ended_task_inputs.len() > ENDED_INPUTS_MAX {
                 self.ended_task_inputs.pop_front();
             }
         }
@@ -593,7 +593,7 @@ impl Child {
         self.class_leases(class, request).running += 1;
         self.used.add(request);
         classes.change_running(class, 1, 0);
-        classes.change_waiting(class, 0, 1);
+        classes.change_prefetched(class, 0, 1);
         true
     }
 
@@ -633,13 +633,13 @@ impl Child {
             leases.prefetched -= 1;
             leases.prefetched_ns -= busy_ns;
             // The last lease also removes the rounding remainder.
-            let rest = if leases.prefetched == 0 {
+            let remainder_ns = if leases.prefetched == 0 {
                 std::mem::take(&mut leases.prefetched_ns)
             } else {
                 0
             };
             self.prefetched -= 1;
-            self.prefetched_ns -= busy_ns + rest;
+            self.prefetched_ns -= busy_ns + remainder_ns;
         }
     }
 
@@ -764,7 +764,7 @@ pub(super) fn file_prefix(file: FileRef) -> u64 {
 
 /// The maximum length of `ended_task_inputs`, which covers the tasks that may end within one round
 /// trip.
-const ENDED_FILES_MAX: usize = 1_024;
+const ENDED_INPUTS_MAX: usize = 1_024;
 /// The amount of work that a child may prefetch regardless of its share of the queue: a few round
 /// trips within a site.
 const MIN_SHARE_SPAN: Span = Span::millis(10);

@@ -23,8 +23,8 @@ pub(super) struct ChildTable {
     children: Vec<Option<Child>>,
     free_numbers: Vec<u32>,
     by_id: SeqMap<ChildId, u32>,
-    last_joined: Option<NonZeroU32>,
-    placeable: u64,
+    last_join_order: Option<NonZeroU32>,
+    placeable_count: u64,
     /// The change log, as pairs of a sequence number and a child's number.
     ///
     /// Readers use only the latest entry of each child. The older entries are dropped once they are
@@ -46,11 +46,11 @@ impl ChildTable {
     }
 
     /// Returns the next unused position in join order.
-    pub fn next_joined(&mut self) -> NonZeroU32 {
+    pub fn next_join_order(&mut self) -> NonZeroU32 {
         let next = self
-            .last_joined
+            .last_join_order
             .map_or(NonZeroU32::MIN, |last| last.saturating_add(1));
-        self.last_joined = Some(next);
+        self.last_join_order = Some(next);
         next
     }
 
@@ -63,9 +63,9 @@ impl ChildTable {
         if number as usize == self.children.len() {
             self.children.push(None);
         }
-        let joined = self.next_joined();
+        let join_order = self.next_join_order();
         self.by_id.insert(id, number);
-        let mut child = Child::new(id, kind, joined, number);
+        let mut child = Child::new(id, kind, join_order, number);
         child.site = site.to_owned();
         child.host = host.to_owned();
         self.children[number as usize] = Some(child);
@@ -78,7 +78,7 @@ impl ChildTable {
         let Some(child) = self.children[number as usize].take() else {
             return;
         };
-        self.placeable -= u64::from(child.is_placeable());
+        self.placeable_count -= u64::from(child.is_placeable());
         self.by_id.remove(&child.id);
         self.eligibility_changed.remove(&number);
         self.free_numbers.push(number);
@@ -90,7 +90,8 @@ impl ChildTable {
         let was_placeable = child.is_placeable();
         change(child);
         let is_placeable = child.is_placeable();
-        self.placeable = self.placeable + u64::from(is_placeable) - u64::from(was_placeable);
+        self.placeable_count =
+            self.placeable_count + u64::from(is_placeable) - u64::from(was_placeable);
         self.eligibility_changed.insert(number);
         self.mark_changed(number);
     }
@@ -152,7 +153,7 @@ impl ChildTable {
 
     /// The number of children that can be given work.
     pub fn placeable(&self) -> u64 {
-        self.placeable
+        self.placeable_count
     }
 
     pub fn get(&self, number: u32) -> &Child {
@@ -206,7 +207,7 @@ impl ChildTable {
     pub fn check(&self) {
         let placeable = self.iter().filter(|child| child.is_placeable()).count();
         assert_eq!(
-            placeable as u64, self.placeable,
+            placeable as u64, self.placeable_count,
             "placeable children are counted"
         );
         assert!(

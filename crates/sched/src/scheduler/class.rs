@@ -18,7 +18,7 @@ use muster_proto::{Capabilities, MasterId, Span, TaskKey, TemplateId, Time};
 use rustc_hash::FxBuildHasher;
 
 use super::child_table::ChildRef;
-use super::ladder::StepNumbers;
+use super::ladder::StepIds;
 use super::placement::SlotKind;
 use super::resource_sum::ResourceSum;
 use super::scarcity::Supply;
@@ -148,9 +148,9 @@ pub(super) struct Class {
     /// The id of the group of similarly sized classes that this class belongs to (see `ladder`).
     pub step: u32,
     /// The index of the project's share in `ClassTable::projects`.
-    pub master: u32,
-    /// The index of the submitter's share in `ClassTable::people`.
-    pub person: u32,
+    pub project_share: u32,
+    /// The index of the submitter's share in `ClassTable::submitters`.
+    pub submitter_share: u32,
     /// Whether the workers that can run this class are scarce.
     pub supply: Supply,
     ref_count: u64,
@@ -228,12 +228,12 @@ const UNSORTED_MAX: usize = 64;
 #[derive(Debug, Default)]
 pub(super) struct ClassTable {
     classes: Vec<Option<Class>>,
-    free: Vec<u32>,
+    free_numbers: Vec<u32>,
     by_spec: BTreeMap<Arc<ClassSpec>, u32>,
-    steps: StepNumbers,
+    steps: StepIds,
     pub projects: Shares<MasterId>,
     /// The submitters' shares, keyed by project and name. The owner has an empty name.
-    pub people: Shares<(MasterId, String)>,
+    pub submitters: Shares<(MasterId, String)>,
 }
 
 impl ClassTable {
@@ -247,12 +247,12 @@ impl ClassTable {
 
     /// Adds a new class with one reference.
     pub fn insert(&mut self, spec: ClassSpec, category: u32, supply: Supply) -> u32 {
-        let master = self.projects.acquire(spec.owner, 0);
-        let person = self
-            .people
-            .acquire((spec.owner, spec.submitter.clone()), master);
+        let project_share = self.projects.acquire(spec.owner, 0);
+        let submitter_share = self
+            .submitters
+            .acquire((spec.owner, spec.submitter.clone()), project_share);
         let spec = Arc::new(spec);
-        let number = self.free.pop().unwrap_or(self.classes.len() as u32);
+        let number = self.free_numbers.pop().unwrap_or(self.classes.len() as u32);
         if number as usize == self.classes.len() {
             self.classes.push(None);
         }
@@ -262,8 +262,8 @@ impl ClassTable {
             spec,
             needs: Capabilities::NONE,
             category,
-            master,
-            person,
+            project_share,
+            submitter_share,
             supply,
             ref_count: 1,
             queue: TaskQueue::EMPTY,
@@ -294,7 +294,7 @@ impl ClassTable {
     /// (`emptied` is 1).
     pub fn change_queued(&mut self, number: u32, filled: u32, emptied: u32) {
         self.change_shares(number, |share, request| {
-            share.queues = share.queues + filled - emptied;
+            share.ready_classes = share.ready_classes + filled - emptied;
             change_sum(&mut share.queued, request, filled, emptied);
         });
     }
@@ -315,9 +315,9 @@ impl ClassTable {
         self.by_spec.remove(&class.spec);
         self.steps.release(class.step);
         self.projects.release(&class.spec.owner);
-        self.people
+        self.submitters
             .release(&(class.spec.owner, class.spec.submitter.clone()));
-        self.free.push(number);
+        self.free_numbers.push(number);
         Some(class)
     }
 
@@ -329,17 +329,23 @@ impl ClassTable {
     }
 
     /// Adjusts the shares for a change in the number of a class's prefetched tasks.
-    pub fn change_waiting(&mut self, number: u32, added: u32, removed: u32) {
+    pub fn change_prefetched(&mut self, number: u32, added: u32, removed: u32) {
         self.change_shares(number, |share, request| {
-            change_sum(&mut share.waiting, request, added, removed)
+            change_sum(&mut share.prefetched, request, added, removed)
         });
     }
 
     /// Applies `change` to the shares of a class's project and submitter.
     pub fn change_shares(&mut self, number: u32, change: impl Fn(&mut Share, &Request)) {
         if let Some(class) = &self.classes[number as usize] {
-            change(self.projects.get_mut(class.master), &class.spec.request);
-            change(self.people.get_mut(class.person), &class.spec.request);
+            change(
+                self.projects.get_mut(class.project_share),
+                &class.spec.request,
+            );
+            change(
+                self.submitters.get_mut(class.submitter_share),
+                &class.spec.request,
+            );
         }
     }
 

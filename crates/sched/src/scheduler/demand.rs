@@ -61,10 +61,10 @@ impl Scheduler {
         };
         let steps = Vec::from_iter(steps);
         // Divide a quarter of the available entries among the steps.
-        let parts = (SHAPES_MAX / 4 / steps.len().max(1)).clamp(1, PARTS_PER_STEP_MAX);
+        let group_count = (SHAPES_MAX / 4 / steps.len().max(1)).clamp(1, GROUPS_PER_STEP_MAX);
         let described = steps
             .iter()
-            .flat_map(|step| self.describe_step(step, parts));
+            .flat_map(|step| self.describe_step(step, group_count));
         BTreeMap::from_iter(described).into_values().collect()
     }
 
@@ -74,7 +74,7 @@ impl Scheduler {
     /// too small for the other classes. The same goes for memory, disk and time. The other classes
     /// are sorted by size and split into `group_count` groups. Each group is reported with its
     /// largest size: classes of 5, 6 and 7 GB become one entry of 7 GB.
-    fn describe_step(&self, step: &Step, parts: usize) -> Vec<(Rank, WaitingTasks)> {
+    fn describe_step(&self, step: &Step, group_count: usize) -> Vec<(Rank, WaitingTasks)> {
         let dimensions: [fn(&Size) -> u64; 4] = [
             |size| size.resources.cores_milli.into(),
             |size| size.resources.memory_bytes,
@@ -94,11 +94,11 @@ impl Scheduler {
         others.sort_unstable();
         let smallest = Vec::from_iter(smallest.into_iter().map(with_size));
         let mut allowed = None;
-        let describe = |part: &[(Size, Rank)]| {
-            let first = part.iter().map(|(_, rank)| *rank).min()?;
-            let largest = part.iter().map(|(size, _)| *size).reduce(Size::max_each)?;
+        let describe = |group: &[(Size, Rank)]| {
+            let first = group.iter().map(|(_, rank)| *rank).min()?;
+            let largest = group.iter().map(|(size, _)| *size).reduce(Size::max_each)?;
             let mut tasks = self.describe_class(first.class).with_size(largest);
-            let queued = part
+            let queued = group
                 .iter()
                 .map(|(_, rank)| u64::from(self.classes.get(rank.class).queue.length));
             // The classes in a step share their limits. If 10 more tasks may start and the first
@@ -110,7 +110,7 @@ impl Scheduler {
         };
         smallest
             .chunks(1)
-            .chain(others.chunks(others.len().div_ceil(parts).max(1)))
+            .chain(others.chunks(others.len().div_ceil(group_count).max(1)))
             .filter_map(describe)
             .collect()
     }
@@ -141,21 +141,21 @@ impl Scheduler {
         let mut entries_left = waiting.len();
         // Maps `(project, submitter)` to the millicores already in `sorted` and the entries still
         // to sort.
-        let mut people: BTreeMap<(MasterId, String), (u64, VecDeque<WaitingTasks>)> =
+        let mut submitters: BTreeMap<(MasterId, String), (u64, VecDeque<WaitingTasks>)> =
             BTreeMap::new();
         for tasks in waiting {
             let person = (tasks.master, tasks.submitter.clone().unwrap_or_default());
-            let (_, queue) = people.entry(person).or_default();
+            let (_, queue) = submitters.entry(person).or_default();
             queue.push_back(tasks);
         }
         let mut project_cores: BTreeMap<MasterId, u64> = BTreeMap::new();
         let mut sorted = Vec::new();
         loop {
-            people.retain(|_, (_, queue)| !queue.is_empty());
-            let has_rivals = people.len() > 1;
-            let next = people
+            submitters.retain(|_, (_, queue)| !queue.is_empty());
+            let has_rivals = submitters.len() > 1;
+            let next = submitters
                 .iter_mut()
-                .min_by_key(|(person, (person_cores, queue))| {
+                .min_by_key(|(person, (cores_listed, queue))| {
                     let tasks = &queue[0];
                     let listed_project_cores =
                         project_cores.get(&tasks.master).copied().unwrap_or(0);
@@ -166,11 +166,14 @@ impl Scheduler {
                             .weighted_cores(&tasks.master, listed_project_cores),
                         project: tasks.master.0,
                         priority: Reverse(tasks.priority),
-                        person_usage: self.classes.people.weighted_cores(person, *person_cores),
+                        person_usage: self
+                            .classes
+                            .submitters
+                            .weighted_cores(person, *cores_listed),
                         position: tasks.first.0,
                     }
                 });
-            let Some((_, (person_cores, queue))) = next else {
+            let Some((_, (cores_listed, queue))) = next else {
                 return sorted;
             };
             let mut piece = queue[0].clone();
@@ -182,9 +185,9 @@ impl Scheduler {
                 let tasks_per_gpu = WHOLE_GPU / piece.request().milli_of_each_gpu();
                 piece.count = piece
                     .count
-                    .min((*person_cores / cores_per_task / 4).max(tasks_per_gpu.into()));
+                    .min((*cores_listed / cores_per_task / 4).max(tasks_per_gpu.into()));
             }
-            for cores in [person_cores, project_cores.entry(piece.master).or_default()] {
+            for cores in [cores_listed, project_cores.entry(piece.master).or_default()] {
                 *cores = cores.saturating_add(piece.count.saturating_mul(cores_per_task));
             }
             queue[0].count -= piece.count;
@@ -263,12 +266,13 @@ impl Scheduler {
     /// Returns how many more tasks a class's limits allow to start.
     fn allowed_count(&self, class: u32) -> u32 {
         let class = self.classes.get(class);
-        if self.limit_of_group(&class.spec).is_some() {
+        if self.blocking_group_limit(&class.spec).is_some() {
             return 0;
         }
-        self.limits
-            .attempts_left(&class.spec)
-            .min(self.project.leasable_count(&class.spec.project_resources))
+        self.limits.attempts_left(&class.spec).min(
+            self.project_resources
+                .leasable_count(&class.spec.project_resources),
+        )
     }
 
     pub(super) fn describe_class(&self, number: u32) -> WaitingTasks {
@@ -315,7 +319,7 @@ impl Scheduler {
 /// The maximum number of missing directories that are remembered per worker.
 const MISSING_DIRECTORIES_MAX: usize = 64;
 /// The maximum number of demand entries for one step, in addition to its smallest classes.
-const PARTS_PER_STEP_MAX: usize = 8;
+const GROUPS_PER_STEP_MAX: usize = 8;
 /// Maximum number of classes that are counted per step. The rest is reported later, because pools
 /// ask again as they grow.
 const CLASSES_PER_STEP_MAX: usize = 1_024;

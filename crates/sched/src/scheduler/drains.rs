@@ -29,17 +29,17 @@ struct Drain {
 #[derive(Debug, Default)]
 pub(super) struct Drains {
     /// The drains of each master. The drains without a master apply to all masters.
-    windows: BTreeMap<Option<MasterId>, Vec<Drain>>,
+    by_master: BTreeMap<Option<MasterId>, Vec<Drain>>,
     /// Whether a pool is waiting for any batch job to become idle in order to cancel it. See
     /// `set_retiring_jobs`.
-    has_retiring: bool,
+    has_retiring_jobs: bool,
     /// Whether this site has a pool that can replace workers when they exit.
     has_pool: bool,
 }
 
 impl Drains {
     pub fn is_empty(&self) -> bool {
-        self.windows.is_empty()
+        self.by_master.is_empty()
     }
 
     /// Returns whether a drain forbids `owner`'s tasks on `child` at any time in the range `period`.
@@ -47,7 +47,7 @@ impl Drains {
         let owners = [None, Some(owner)];
         let mut drains = owners
             .iter()
-            .filter_map(|owner| self.windows.get(owner))
+            .filter_map(|owner| self.by_master.get(owner))
             .flatten();
         drains.any(|drain| {
             [&child.host, &child.site, &child.name].contains(&&drain.name)
@@ -58,7 +58,7 @@ impl Drains {
 
     /// Returns the time at which the next drain begins or ends.
     fn next_transition(&self, now: Time) -> Option<Time> {
-        let drains = self.windows.values().flatten();
+        let drains = self.by_master.values().flatten();
         let transitions = drains.flat_map(|drain| [drain.begins, drain.ends]);
         transitions
             .filter(|at| *at > now && *at < Time(u64::MAX))
@@ -80,7 +80,7 @@ impl Scheduler {
 
     /// Returns the names that are currently drained for all tasks.
     pub fn site_drained_names(&self) -> impl Iterator<Item = &String> {
-        let drains = self.drains.windows.get(&None).into_iter().flatten();
+        let drains = self.drains.by_master.get(&None).into_iter().flatten();
         let active = drains.filter(|drain| drain.begins <= self.now && self.now < drain.ends);
         active.map(|drain| &drain.name)
     }
@@ -101,16 +101,16 @@ impl Scheduler {
         });
         let drains: Vec<Drain> = drains.filter(|drain| drain.ends > self.now).collect();
         if drains.is_empty() {
-            self.drains.windows.remove(&owner)
+            self.drains.by_master.remove(&owner)
         } else {
-            self.drains.windows.insert(owner, drains)
+            self.drains.by_master.insert(owner, drains)
         };
         self.children.mark_all_changed();
     }
 
     /// Returns the names that are currently drained, up to `DRAINS_MAX`.
     pub fn drained_names(&self) -> Vec<String> {
-        let drains = self.drains.windows.values().flatten();
+        let drains = self.drains.by_master.values().flatten();
         let active = drains.filter(|drain| drain.begins <= self.now && self.now < drain.ends);
         let names: BTreeSet<&String> = active.map(|drain| &drain.name).collect();
         names.into_iter().take(DRAINS_MAX).cloned().collect()
@@ -123,7 +123,7 @@ impl Scheduler {
         self.now = now;
         let has_changed = transition.is_some_and(|transition| transition <= now);
         if has_changed {
-            self.drains.windows.retain(|_, drains| {
+            self.drains.by_master.retain(|_, drains| {
                 drains.retain(|drain| drain.ends > now);
                 !drains.is_empty()
             });
@@ -144,7 +144,7 @@ impl Scheduler {
     /// Stops giving tasks to the workers of these batch jobs, because their pool will cancel the
     /// jobs when they are idle. Replaces the previous list.
     pub fn set_retiring_jobs(&mut self, jobs: &[String]) {
-        let had_any = std::mem::replace(&mut self.drains.has_retiring, !jobs.is_empty());
+        let had_any = std::mem::replace(&mut self.drains.has_retiring_jobs, !jobs.is_empty());
         if !had_any && jobs.is_empty() {
             return;
         }
@@ -170,7 +170,7 @@ impl Scheduler {
     ///
     /// The alternative is to return the tasks to their master. But then tasks of other classes
     /// would fill the new worker before the returned tasks came back.
-    pub(super) fn awaits_fresh_worker(&self, class: u32, worker: &Child) -> bool {
+    pub(super) fn awaits_new_worker(&self, class: u32, worker: &Child) -> bool {
         let entry = self.classes.get(class);
         let fits_new_worker = |(_, lifetime): (Time, Span)| {
             entry

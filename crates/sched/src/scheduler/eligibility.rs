@@ -88,12 +88,12 @@ impl Scheduler {
     }
 
     /// Returns whether the class can run on a child other than the one that a task avoids, for
-    /// example after failing there. `avoid` identifies that child by its `offering_since`. Costs
+    /// example after failing there. `avoid` identifies that child by its `offer_period_id`. Costs
     /// O(children) if the answer is no.
     pub(super) fn can_avoid(&self, class: u32, avoid: NonZeroU32) -> bool {
         self.children
             .iter()
-            .any(|child| child.offering_since != avoid && self.could_run(class, child))
+            .any(|child| child.offer_period_id != avoid && self.could_run(class, child))
     }
 
     /// Whether any child could run a task of the class. Costs O(children) if none can.

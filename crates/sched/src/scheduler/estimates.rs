@@ -51,7 +51,7 @@ pub(super) struct Estimates {
 
 #[derive(Debug, Default)]
 pub(super) struct Site {
-    children: u32,
+    child_count: u32,
     pub download: LinkRate,
     pub upload: LinkRate,
     /// The large files that the site has received.
@@ -184,15 +184,15 @@ impl Estimates {
             self.sites.len() as u32 - 1
         });
         let site = &mut self.sites[number as usize];
-        self.site_count += u32::from(site.children == 0);
-        site.children += 1;
+        self.site_count += u32::from(site.child_count == 0);
+        site.child_count += 1;
         number
     }
 
     pub fn remove_child(&mut self, site: u32) {
         let site = &mut self.sites[site as usize];
-        site.children -= 1;
-        if site.children == 0 {
+        site.child_count -= 1;
+        if site.child_count == 0 {
             self.site_count -= 1;
             site.files = AssumedFiles::default();
         }
@@ -281,12 +281,18 @@ impl Estimates {
     }
 
     /// Updates the estimates with the run time of a finished task.
-    pub fn add_run(&mut self, now: Time, site: u32, category: &mut CategoryEstimate, wall: Span) {
+    pub fn add_run(
+        &mut self,
+        now: Time,
+        site: u32,
+        category: &mut CategoryEstimate,
+        run_time: Span,
+    ) {
         let mut slowdown = 0;
-        if wall >= COMPARED_RUN_MIN {
-            let is_compared = self.compare_speed(now, site, category, wall);
+        if run_time >= COMPARED_RUN_MIN {
+            let is_compared = self.compare_speed(now, site, category, run_time);
             let work = category.by_site.or_insert_with(site, SiteWork::default);
-            work.run_times.add(log_of(wall.0));
+            work.run_times.add(log_of(run_time.0));
             work.measured_at = now;
             work.compared_runs = work.compared_runs.saturating_add(is_compared.into());
             slowdown = self.site(site).cpus.slowdown(work.compared_runs);
@@ -301,7 +307,7 @@ impl Estimates {
         let typical = &mut category.typical;
         typical.samples = (typical.samples + 1).min(SAMPLES_MAX);
         // Divide out this site's slowdown, so that samples from all sites are comparable.
-        let on_fast_cpus = scale(wall.0, 100, percent_of(slowdown));
+        let on_fast_cpus = scale(run_time.0, 100, percent_of(slowdown));
         typical.run_time = Span(moving_mean(
             typical.run_time.0,
             on_fast_cpus,
@@ -318,21 +324,22 @@ impl Estimates {
         now: Time,
         site: u32,
         category: &CategoryEstimate,
-        wall: Span,
+        run_time: Span,
     ) -> bool {
         let typical = category.typical.run_time;
         let others = category.by_site.iter().filter(|(other, work)| {
             *other != site
                 && work.run_times.count >= SAMPLES_MIN
-                && now.since(work.measured_at) <= wall.max(typical + typical)
+                && now.since(work.measured_at) <= run_time.max(typical + typical)
         });
         let others = others
             .take(SITES_COMPARED_MAX)
             .map(|(other, work)| (self.site(other).cpus.run_time_ratio.mean, work.run_times));
-        let Some((other_mean, reference)) = others.min_by_key(|(mean, _)| *mean) else {
+        let Some((other_site_ratio, reference)) = others.min_by_key(|(mean, _)| *mean) else {
             return false;
         };
-        self.cpus_of(site).add(wall, reference, other_mean);
+        self.cpus_of(site)
+            .add(run_time, reference, other_site_ratio);
         true
     }
 }
@@ -454,8 +461,8 @@ impl Scheduler {
     }
 
     /// Whether transfers are tracked, which is unnecessary if all children are workers of one site.
-    pub(super) fn has_distant_children(&self) -> bool {
-        self.foremen > 0 || self.estimates.site_count > 1
+    pub(super) fn tracks_transfers(&self) -> bool {
+        self.foreman_count > 0 || self.estimates.site_count > 1
     }
 
     /// Sets the inputs that subsequent estimates for this class assume.

@@ -159,14 +159,14 @@ impl Scheduler {
     /// Returns each submitter's numbers of queued and running tasks. Tasks that wait at a child
     /// count as queued. The project owner has an empty name.
     pub fn tasks_by_person(&self) -> BTreeMap<&str, (u64, u64)> {
-        let waiting_below = self.waiting_at_children();
+        let waiting_by_class = self.waiting_at_children();
         let mut people: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
         for (number, class) in self
             .classes
             .iter()
             .filter(|(_, class)| class.queue.length > 0 || class.leased > 0)
         {
-            let waiting_at_children = waiting_below
+            let waiting_at_children = waiting_by_class
                 .get(&number)
                 .map_or(0, |count| class.leased.min(*count));
             let (queued, running) = people.entry(&class.spec.submitter).or_default();
@@ -185,12 +185,16 @@ impl Scheduler {
         };
         let number = self.tasks.get(task).class;
         let spec = &self.classes.get(number).spec;
-        if self.project.limit_of(&spec.project_resources) == Some(WaitReason::ProjectHasTooFew) {
+        if self
+            .project_resources
+            .blocking_limit(&spec.project_resources)
+            == Some(WaitReason::ProjectHasTooFew)
+        {
             return Some(WaitReason::ProjectHasTooFew);
         }
         if let Some(reason) = self
             .explain_ineligibility(number)
-            .or_else(|| self.limit_of(number))
+            .or_else(|| self.blocking_limit(number))
         {
             return Some(reason);
         }
@@ -252,18 +256,15 @@ impl Scheduler {
     fn tasks_ahead(&self, task: u32) -> TasksAhead {
         let task_class = self.classes.get(self.tasks.get(task).class);
         let mut ahead = TasksAhead::default();
-        for rank in self
-            .order
-            .open()
-            .iter()
-            .filter(|rank| rank.master == task_class.master && rank.supply <= task_class.supply)
-        {
+        for rank in self.order.open().iter().filter(|rank| {
+            rank.master == task_class.project_share && rank.supply <= task_class.supply
+        }) {
             let queue = &self.classes.get(rank.class).queue;
             if rank.priority.0 > task_class.spec.policy.priority {
                 ahead.higher_priority += u64::from(queue.length);
             } else if rank.priority.0 < task_class.spec.policy.priority {
                 continue;
-            } else if rank.person == task_class.person {
+            } else if rank.person == task_class.submitter_share {
                 ahead.earlier +=
                     u64::from(queue.count_before(&self.tasks, self.tasks.position(task), u32::MAX));
             } else {
@@ -280,10 +281,10 @@ impl Scheduler {
             .iter()
             .map(|child| class.needs.without(child.capabilities));
         let missing: Capabilities = missing.collect();
-        let failing = fitting
+        let retry_times = fitting
             .iter()
             .filter_map(|child| Self::failing_until(number, child));
-        if let Some(until) = failing.min() {
+        if let Some(until) = retry_times.min() {
             WaitReason::HostsFail { until }
         } else if missing != Capabilities::NONE {
             WaitReason::EarlierRelease { missing }

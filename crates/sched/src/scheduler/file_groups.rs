@@ -24,7 +24,7 @@ pub(super) struct Group {
     /// The size of the file.
     pub bytes: u64,
     /// The number of tasks in the group.
-    tasks: u32,
+    task_count: u32,
     /// The waiting tasks, as `(queue position, task index)`.
     waiting: BTreeSet<(u64, u32)>,
     /// The number of leased tasks.
@@ -56,20 +56,20 @@ pub(super) struct FileGroups {
     /// Each grouped task's group and queue position.
     by_task: FxHashMap<u32, (GroupKey, u64)>,
     order: BTreeSet<GroupRank>,
-    /// Tasks that were queued since the last call of [`FileGroups::take_new`].
-    new: Vec<u32>,
+    /// Tasks that were queued since the last call of [`FileGroups::take_uninspected`].
+    uninspected: Vec<u32>,
 }
 
 impl FileGroups {
     /// Records a waiting task whose inputs have yet to be inspected.
-    pub fn note_new(&mut self, task: u32) {
-        self.new.push(task);
+    pub fn note_uninspected(&mut self, task: u32) {
+        self.uninspected.push(task);
     }
 
     /// Removes and returns the tasks whose inputs have yet to be inspected. Some entries may be
     /// stale, because the task was removed or its index reused.
-    pub fn take_new(&mut self) -> Vec<u32> {
-        std::mem::take(&mut self.new)
+    pub fn take_uninspected(&mut self) -> Vec<u32> {
+        std::mem::take(&mut self.uninspected)
     }
 
     /// Adds a waiting task, unless it has no large input.
@@ -93,12 +93,12 @@ impl FileGroups {
         if self.by_task.insert(task, (key, position)).is_none() {
             self.groups.entry(key).or_insert_with(|| Group {
                 bytes: file.bytes,
-                tasks: 0,
+                task_count: 0,
                 waiting: BTreeSet::new(),
                 leased: 0,
             });
             self.change(key, |group| {
-                group.tasks += 1;
+                group.task_count += 1;
                 group.waiting.insert((position, task));
             });
         }
@@ -113,7 +113,7 @@ impl FileGroups {
     pub fn is_shared(&self, task: u32) -> bool {
         self.key_of(task)
             .and_then(|key| self.get(&key))
-            .is_some_and(|group| group.tasks > 1)
+            .is_some_and(|group| group.task_count > 1)
     }
 
     pub fn get(&self, key: &GroupKey) -> Option<&Group> {
@@ -170,7 +170,7 @@ impl FileGroups {
     /// Removes a task from its group. The task must be neither queued nor leased.
     pub fn forget(&mut self, task: u32) {
         if let Some((key, _)) = self.by_task.remove(&task) {
-            self.change(key, |group| group.tasks -= 1);
+            self.change(key, |group| group.task_count -= 1);
         }
     }
 
@@ -184,7 +184,7 @@ impl FileGroups {
         change(group);
         match rank_of(key, group) {
             Some(new) => drop(self.order.insert(new)),
-            None if group.tasks == 0 => drop(self.groups.remove(&key)),
+            None if group.task_count == 0 => drop(self.groups.remove(&key)),
             None => {}
         }
     }

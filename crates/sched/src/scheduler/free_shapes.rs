@@ -156,14 +156,15 @@ impl Scheduler {
             // link's measured speed.
             self.estimates.stop_measuring(self.now, *task);
         }
-        let site = self.children.get_mut(number).report.get_or_insert_default();
+        let report = self.children.get_mut(number).report.get_or_insert_default();
         let waiting = tasks
             .iter()
             .map(|task| self.classes.get(self.tasks.get(*task).class));
-        site.waiting_by_person
+        report
+            .waiting_by_person
             .retain(|_, (owner, _)| *owner != master);
         for class in waiting.clone() {
-            let entry = site.waiting_by_person.entry(class.person);
+            let entry = report.waiting_by_person.entry(class.submitter_share);
             let (_, sum) = entry.or_insert((master, ResourceSum::default()));
             sum.add(&class.spec.request, 1);
         }
@@ -171,21 +172,22 @@ impl Scheduler {
         let unfit = waiting
             .filter(|class| free.holds(&class.spec.request))
             .chain(unfit.iter().map(|class| self.classes.get(class.0)));
-        site.unfit_steps.retain(|(owner, _)| *owner != master);
-        site.unfit_steps
+        report.unfit_steps.retain(|(owner, _)| *owner != master);
+        report
+            .unfit_steps
             .extend(unfit.map(|class| (master, class.step)));
-        (site.free, site.leased_since_report) = (free, SmallMap::new());
-        (site.has_shapes, site.is_new) = (frame.startable.is_some(), true);
-        site.waiting.insert(
+        (report.free, report.leased_since_report) = (free, SmallMap::new());
+        (report.has_shapes, report.is_new) = (frame.startable.is_some(), true);
+        report.waiting.insert(
             master,
             tasks.iter().map(|task| self.tasks.get(*task).key).collect(),
         );
-        site.waiting.retain(|_, keys| !keys.is_empty());
-        if site.waiting.is_empty() {
+        report.waiting.retain(|_, keys| !keys.is_empty());
+        if report.waiting.is_empty() {
             self.backlogged_foremen.remove(&child);
         } else {
             self.backlogged_foremen.insert(child);
-            if !site.free.is_empty() {
+            if !report.free.is_empty() {
                 self.children.mark_changed(number);
             }
         }
@@ -199,8 +201,8 @@ impl Scheduler {
         &mut self,
         classes: impl Iterator<Item = ClassId>,
     ) -> (FreeShapes, BTreeSet<ClassId>) {
-        let mut open = self.open_children_with_shapes();
-        open.sort_unstable_by_key(|(child, free)| (Reverse(free.0.keys().last()), *child));
+        let mut free_children = self.open_children_with_shapes();
+        free_children.sort_unstable_by_key(|(child, free)| (Reverse(free.0.keys().last()), *child));
         // Leave out the workers that a blocked class (a class that found no slot) is waiting for,
         // emptiest first. For example, an 8-core task waits for a worker that has 6 cores free. If
         // those cores were reported, a parent would send a small task for them. The worker would
@@ -209,7 +211,7 @@ impl Scheduler {
             let mut workers_needed = self
                 .startable_count(class)
                 .saturating_sub(self.reservations.count(class));
-            open.retain(|(child, _)| {
+            free_children.retain(|(child, _)| {
                 let is_needed = workers_needed > 0
                     && self.children.get(*child).kind == ChildKind::Worker
                     && self.waits_for_room(class, *child);
@@ -218,14 +220,18 @@ impl Scheduler {
             });
         }
         let mut combined = FreeShapes::default();
-        for (shape, count) in open.iter().rev().flat_map(|(_, free)| free.0.iter()) {
+        for (shape, count) in free_children
+            .iter()
+            .rev()
+            .flat_map(|(_, free)| free.0.iter())
+        {
             combined.add(shape, *count);
         }
         let unfit = classes
             .take_while(|_| !combined.is_empty())
             .filter(|class| {
                 combined.holds(&self.classes.get(class.0).spec.request)
-                    && open
+                    && free_children
                         .iter()
                         .all(|(child, _)| self.startable_at(class.0, *child) == 0)
             });
@@ -238,7 +244,7 @@ impl Scheduler {
         let with_shapes = |child: &Child| {
             let mut free = FreeShapes::default();
             match &child.report {
-                Some(site) => free.clone_from(&site.free),
+                Some(report) => free.clone_from(&report.free),
                 None => free.add(child.unleased(), 1),
             }
             let is_open = !free.is_empty() && child.is_placeable() && !child.is_retiring;
@@ -260,7 +266,7 @@ impl Scheduler {
             let time = child
                 .ends
                 .map_or(Span(u64::MAX), |(ends, _)| ends.since(self.now));
-            let reported = child.report.iter().flat_map(|site| site.free.0.keys());
+            let reported = child.report.iter().flat_map(|report| report.free.0.keys());
             for free in reported
                 .chain([child.unleased()])
                 .filter(|free| free.cores_milli > 0)
@@ -328,8 +334,8 @@ impl Scheduler {
             .iter()
             .filter_map(|id| self.children.find(*id));
         let mut reports = sites.filter_map(|number| self.children.get(number).report.as_ref());
-        self.total.cores_milli > self.classes.projects.used_cores_milli()
-            || reports.any(|site| !site.free.is_empty())
+        self.total_resources.cores_milli > self.classes.projects.used_cores_milli()
+            || reports.any(|report| !report.free.is_empty())
     }
 
     /// Discards a foreman's report after its link was lost.
@@ -344,15 +350,15 @@ impl Scheduler {
     /// Returns how many tasks of a class fit a foreman's free shapes, or `None` if there is no
     /// report.
     fn reported_slots(&self, class: u32, child: u32) -> Option<u32> {
-        let (site, class) = (
+        let (report, class) = (
             self.children.get(child).report.as_ref()?,
             self.classes.get(class),
         );
-        let is_unfit = site.unfit_steps.contains(&(class.spec.owner, class.step));
+        let is_unfit = report.unfit_steps.contains(&(class.spec.owner, class.step));
         Some(if is_unfit {
             0
         } else {
-            site.free.slots(&class.spec.request)
+            report.free.slots(&class.spec.request)
         })
     }
 }

@@ -290,8 +290,8 @@ impl Scheduler {
             let record = child.host_records.get(class);
             record.is_some_and(|record| record.failures > 0 && record.works_for.is_none())
         };
-        let is_awaited = self.has_moved_tasks() && self.awaits_site(class);
-        let avoided = is_awaited.then(|| self.children.iter().filter(has_failed));
+        let awaits_site = self.has_moved_tasks() && self.awaits_site(class);
+        let avoided = awaits_site.then(|| self.children.iter().filter(has_failed));
         let exclusions = self.host_faults.exclusions.iter();
         let class_exclusions =
             exclusions.filter(move |(.., excluded_class)| *excluded_class == class);
@@ -369,11 +369,12 @@ impl Scheduler {
         let Err(failure) = &run.ran.result else {
             return Symptom::Works;
         };
-        let wall = run.ran.measured.wall;
+        let run_time = run.ran.measured.wall;
         let category = self.categories.get(self.classes.get(class).category);
         // A failure is early if it comes before half of the typical run time.
-        let is_early = (category.run_times.recent()).is_none_or(|typical| wall + wall < typical);
-        let is_immediate = wall < ALWAYS_IMMEDIATE_BELOW || wall < AT_ONCE_MAX && is_early;
+        let is_early =
+            (category.run_times.recent()).is_none_or(|typical| run_time + run_time < typical);
+        let is_immediate = run_time < ALWAYS_IMMEDIATE_BELOW || run_time < AT_ONCE_MAX && is_early;
         let mut symptom = symptom_of_failure(failure);
         if symptom == Symptom::AtOnce && MissingPart::is_software(&run.ran.stderr.tail) {
             symptom = Symptom::CannotStart;
@@ -517,13 +518,13 @@ impl Scheduler {
         // Do not conclude that the class fails everywhere while another site is still trying its
         // hosts.
         if !undecided.is_empty() && symptom != Symptom::AtOnce {
-            let reopens = symptom == Symptom::CannotStart;
-            if reopens {
+            let retries_sites = symptom == Symptom::CannotStart;
+            if retries_sites {
                 for child in undecided {
                     self.lift_exclusion(ClassAtChild { class, child });
                 }
             }
-            return reopens;
+            return retries_sites;
         }
         if self.record(pair).is_failing && self.record(pair).has_no_good_host {
             // Cache the conclusion, because the search visits every child and should not run for

@@ -35,7 +35,7 @@ impl Scheduler {
 
     /// Ends the lease of a task that was interrupted after `run_time`, and sets the affinity for
     /// its next attempt.
-    pub fn interrupt(&mut self, key: TaskKey, wall: Span) {
+    pub fn interrupt(&mut self, key: TaskKey, run_time: Span) {
         let Some(child) = self.child_of(key) else {
             return;
         };
@@ -43,7 +43,7 @@ impl Scheduler {
             self.remove(key);
             Affinity::Avoids(child)
         } else {
-            self.complete(key, wall);
+            self.complete(key, run_time);
             Affinity::Prefers(child)
         };
         self.set_affinity(key, affinity);

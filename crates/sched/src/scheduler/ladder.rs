@@ -17,36 +17,36 @@ use super::service_order::Rank;
 
 /// Assigns a reference-counted id to each step.
 #[derive(Debug, Default)]
-pub(super) struct StepNumbers {
+pub(super) struct StepIds {
     by_spec: BTreeMap<Arc<ClassSpec>, u32>,
     /// The rounded specification of each step, and its number of classes.
-    by_number: BTreeMap<u32, (Arc<ClassSpec>, u32)>,
-    last: u32,
+    by_id: BTreeMap<u32, (Arc<ClassSpec>, u32)>,
+    last_id: u32,
 }
 
-impl StepNumbers {
+impl StepIds {
     /// Adds a class to its step, and returns the step's id.
     pub fn acquire(&mut self, spec: &ClassSpec) -> u32 {
         let (mut rounded, step) = (spec.clone(), spec.size().step());
         (rounded.request.resources, rounded.policy.wall_max) = (step.resources, Some(step.time));
         rounded.template = None;
         let rounded = Arc::new(rounded);
-        let number = *self.by_spec.entry(Arc::clone(&rounded)).or_insert_with(|| {
-            self.last = self.last.wrapping_add(1);
-            self.last
+        let id = *self.by_spec.entry(Arc::clone(&rounded)).or_insert_with(|| {
+            self.last_id = self.last_id.wrapping_add(1);
+            self.last_id
         });
         // Count one more class in the step.
-        self.by_number.entry(number).or_insert((rounded, 0)).1 += 1;
-        number
+        self.by_id.entry(id).or_insert((rounded, 0)).1 += 1;
+        id
     }
 
     /// Removes a class from its step.
-    pub fn release(&mut self, number: u32) {
-        if let Some((spec, classes)) = self.by_number.get_mut(&number) {
-            *classes -= 1;
-            if *classes == 0 {
+    pub fn release(&mut self, id: u32) {
+        if let Some((spec, class_count)) = self.by_id.get_mut(&id) {
+            *class_count -= 1;
+            if *class_count == 0 {
                 self.by_spec.remove(spec);
-                self.by_number.remove(&number);
+                self.by_id.remove(&id);
             }
         }
     }
@@ -112,13 +112,13 @@ impl Step {
         from: Bound<Rank>,
         fits: impl Fn(&Size) -> bool + Copy,
     ) -> impl Iterator<Item = Rank> {
-        let first = match &from {
+        let first_block = match &from {
             Included(rank) | Excluded(rank) => block_of(rank),
             Unbounded => 0,
         };
         let blocks = self
             .0
-            .range(first..)
+            .range(first_block..)
             .filter(move |(_, block)| fits(&block.min_size));
         blocks
             .flat_map(move |(_, block)| block.sizes.range((from, Unbounded)))

@@ -63,7 +63,7 @@ impl Scheduler {
         let child = self.children.get(self.children.find(child)?);
         let ranks = self.order.open().iter().take(CLASSES_MAX);
         let waiting = ranks.filter(|rank| {
-            self.limit_of(rank.class).is_none() && self.could_run(rank.class, child)
+            self.blocking_limit(rank.class).is_none() && self.could_run(rank.class, child)
         });
         waiting.map(|rank| rank.priority.0).max()
     }

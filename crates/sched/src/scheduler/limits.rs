@@ -6,7 +6,7 @@
 //! wait for its files or for a slot.
 //!
 //! A class (a queue of tasks with equal requirements) with limits belongs to a [`LimitGroup`].
-//! Placement checks `limit_of` before each task. The scheduler calls `count_attempt` when a lease
+//! Placement checks `blocking_limit` before each task. The scheduler calls `count_attempt` when a lease
 //! begins, `count_start` when the child reports the start, and `count_end` when the lease ends.
 //! `pacing_deadline` returns when the next task may start.
 
@@ -36,7 +36,7 @@ struct GroupState {
     /// The leased tasks whose start has not been reported yet, as a map from task index to child
     /// index. There is usually at most one entry, but a child that reconnects with tasks may add
     /// more.
-    starting: BTreeMap<u32, u32>,
+    unreported_starts: BTreeMap<u32, u32>,
     interval: Span,
     next_start: Time,
 }
@@ -75,9 +75,9 @@ impl Limits {
     /// because the tasks may be starting right now.
     pub fn forget_starts_at(&mut self, now: Time, child: u32) {
         for state in self.groups.values_mut() {
-            let count_before = state.starting.len();
-            state.starting.retain(|_, holder| *holder != child);
-            if state.starting.len() < count_before {
+            let count_before = state.unreported_starts.len();
+            state.unreported_starts.retain(|_, holder| *holder != child);
+            if state.unreported_starts.len() < count_before {
                 state.next_start = now + state.interval;
             }
         }
@@ -108,7 +108,7 @@ impl Scheduler {
             return false;
         };
         let class = self.tasks.get(task).class;
-        if self.limits.speculation_permits.contains(&key) || self.limit_of(class).is_some() {
+        if self.limits.speculation_permits.contains(&key) || self.blocking_limit(class).is_some() {
             return false;
         }
         // A task without a group has no limit to count against.
@@ -141,14 +141,16 @@ impl Scheduler {
     }
 
     /// Returns the limit that keeps the next task of a class from starting.
-    pub(super) fn limit_of(&self, class: u32) -> Option<WaitReason> {
+    pub(super) fn blocking_limit(&self, class: u32) -> Option<WaitReason> {
         let spec = &self.classes.get(class).spec;
-        self.limit_of_group(spec)
-            .or_else(|| self.project.limit_of(&spec.project_resources))
+        self.blocking_group_limit(spec).or_else(|| {
+            self.project_resources
+                .blocking_limit(&spec.project_resources)
+        })
     }
 
-    /// Like `limit_of`, but checks only the limits of the class's group.
-    pub(super) fn limit_of_group(&self, spec: &ClassSpec) -> Option<WaitReason> {
+    /// Like `blocking_limit`, but checks only the limits of the class's group.
+    pub(super) fn blocking_group_limit(&self, spec: &ClassSpec) -> Option<WaitReason> {
         let state = &self.limits.groups[&spec.group?];
         if let Some(limit) = spec
             .leased_max
@@ -158,7 +160,8 @@ impl Scheduler {
         }
         // Also wait while a start report is pending, because the next interval begins only with
         // that report.
-        (!state.starting.is_empty() || self.now < state.next_start).then_some(WaitReason::Paced)
+        (!state.unreported_starts.is_empty() || self.now < state.next_start)
+            .then_some(WaitReason::Paced)
     }
 
     /// Counts a new lease.
@@ -179,7 +182,7 @@ impl Scheduler {
                 .capabilities
                 .contains(Capabilities::START_REPORTS);
             state
-                .starting
+                .unreported_starts
                 .extend(reports_starts.then_some((task, child)));
         }
     }
@@ -188,7 +191,7 @@ impl Scheduler {
     pub(super) fn count_start(&mut self, now: Time, task: u32) {
         let spec = &self.classes.get(self.tasks.get(task).class).spec;
         if let Some(state) = self.limits.state_mut(spec)
-            && state.starting.remove(&task).is_some()
+            && state.unreported_starts.remove(&task).is_some()
         {
             state.next_start = now + state.interval;
         }
@@ -222,7 +225,7 @@ impl Scheduler {
         let has_tasks = |class: &u32| self.classes.get(*class).queue.length > 0;
         // Skip groups with a pending start report, because that report wakes the scheduler anyway.
         let paced = self.limits.groups.values().filter(|state| {
-            state.starting.is_empty()
+            state.unreported_starts.is_empty()
                 && self.now < state.next_start
                 && state.classes.iter().any(has_tasks)
         });

@@ -31,14 +31,14 @@ impl Scheduler {
         let Some(number) = self.children.find(child) else {
             let number = self.children.insert(child, kind, site, host);
             self.children.get_mut(number).site_number = self.estimates.add_child(site);
-            self.foremen += u32::from(kind == ChildKind::Foreman);
+            self.foreman_count += u32::from(kind == ChildKind::Foreman);
             self.backlogged_foremen
                 .extend((kind == ChildKind::Foreman).then_some(child));
             return;
         };
         let entry = self.children.get_mut(number);
-        self.foremen -= u32::from(entry.kind == ChildKind::Foreman);
-        self.foremen += u32::from(kind == ChildKind::Foreman);
+        self.foreman_count -= u32::from(entry.kind == ChildKind::Foreman);
+        self.foreman_count += u32::from(kind == ChildKind::Foreman);
         entry.kind = kind;
         if entry.site != site || entry.host != host {
             entry.site = site.to_owned();
@@ -70,24 +70,26 @@ impl Scheduler {
             self.estimates.cpus_of(site).note_workers(shapes);
             // After an attempt is lost on a child, the task avoids that child. If a site lost all
             // its workers and now has new ones, there is no reason to avoid it any more. Tasks
-            // remember the child by its `offering_since`, so an unused value there ends the
+            // remember the child by its `offer_period_id`, so an unused value there ends the
             // avoidance.
             let had_no_workers = self.children.get(number).shapes.is_empty();
             if had_no_workers && !shapes.is_empty() {
-                let since = self.children.next_joined();
-                self.children.get_mut(number).offering_since = since;
+                let unused_id = self.children.next_join_order();
+                self.children.get_mut(number).offer_period_id = unused_id;
             }
             let classes = &mut self.classes;
             // New shapes change which leases run and which wait, so subtract the child from the
             // totals and add it back afterwards.
-            self.total.subtract_sum(self.children.get(number).total());
+            self.total_resources
+                .subtract_sum(self.children.get(number).total());
             self.census.subtract(&self.children.get(number).shapes);
-            self.prefetched -= self.children.get(number).prefetched_leases();
+            self.prefetched_count -= self.children.get(number).prefetched_leases();
             self.children
                 .change(number, |child| child.set_offer(shapes, classes));
-            self.total.add_sum(self.children.get(number).total());
+            self.total_resources
+                .add_sum(self.children.get(number).total());
             self.census.add(&self.children.get(number).shapes);
-            self.prefetched += self.children.get(number).prefetched_leases();
+            self.prefetched_count += self.children.get(number).prefetched_leases();
             self.exclude_unsupported(number);
             self.exclude_by_name(number);
         }
@@ -121,7 +123,7 @@ impl Scheduler {
         if self.children.get_mut(number).excluded.insert(class) {
             self.count_refusal(class, number);
         }
-        let avoid = self.children.get(number).offering_since;
+        let avoid = self.children.get(number).offer_period_id;
         self.can_avoid(class, avoid)
     }
 
@@ -163,7 +165,7 @@ impl Scheduler {
         let Some(number) = self.children.find(child) else {
             return Vec::new();
         };
-        self.end_speculative_runs_at(child);
+        self.end_speculative_copies_at(child);
         let leased_tasks: Vec<TaskKey> = self.leases_of(child).collect();
         for key in &leased_tasks {
             self.remove(*key);
@@ -173,9 +175,10 @@ impl Scheduler {
         self.estimates
             .remove_child(self.children.get(number).site_number);
         self.backlogged_foremen.remove(&child);
-        self.total.subtract_sum(self.children.get(number).total());
+        self.total_resources
+            .subtract_sum(self.children.get(number).total());
         self.census.subtract(&self.children.get(number).shapes);
-        self.foremen -= u32::from(self.children.get(number).kind == ChildKind::Foreman);
+        self.foreman_count -= u32::from(self.children.get(number).kind == ChildKind::Foreman);
         self.children.remove(number);
         leased_tasks
     }

@@ -106,7 +106,7 @@ impl Scheduler {
                     && sched.may_try_link(task, site, &moved)
             };
             if recalled.len() < limit
-                && self.may_leave(task)
+                && self.may_recall_fetch(task)
                 && let Some(target) =
                     self.claim_target(self.tasks.get(task).class, &mut targets, is_better)
             {
@@ -138,7 +138,7 @@ impl Scheduler {
             let fetch = &self.estimates.fetches[task];
             let is_overdue = Some(fetch.site) != site
                 && !fetch.awaited.is_empty()
-                && self.may_leave(*task)
+                && self.may_recall_fetch(*task)
                 && self.time_saved_by_move(*task, site, &moved) > NEW_WORKER_GAIN_MIN;
             if is_overdue {
                 self.add_move(fetch, site, &mut moved);
@@ -175,7 +175,7 @@ impl Scheduler {
             };
             let targets = targets.get_or_insert_with(|| self.open_children_with_shapes());
             if since + MOVE_THRESHOLD <= self.now
-                && self.limit_of(class).is_none()
+                && self.blocking_limit(class).is_none()
                 && let Some(target) = self.claim_target(class, targets, is_better)
             {
                 self.estimates
@@ -217,7 +217,7 @@ impl Scheduler {
             else {
                 continue;
             };
-            let allowed = Span(scale(
+            let late_after = Span(scale(
                 self.typical_task(class).run_time.0,
                 percent.into(),
                 100,
@@ -230,7 +230,7 @@ impl Scheduler {
                     .site_number;
                 // Assume that a late task needs as much time again as it has run so far.
                 let age = self.now.since(attempt.since);
-                let remaining = if age > allowed { age } else { Span::ZERO };
+                let remaining = if age > late_after { age } else { Span::ZERO };
                 let result = LateResult {
                     key: attempt.key,
                     class,
@@ -271,7 +271,7 @@ impl Scheduler {
 
     /// Returns whether a task may be recalled. The task must have waited for `MOVE_THRESHOLD`. It
     /// is not taken from a paused child, or from the user's first choice (preference 0).
-    fn may_leave(&self, task: u32) -> bool {
+    fn may_recall_fetch(&self, task: u32) -> bool {
         let (entry, fetch) = (self.tasks.get(task), &self.estimates.fetches[&task]);
         let preferred = &self.classes.get(entry.class).spec.policy.preferred;
         let holder = entry.state.child().map(|child| self.children.get(child));
@@ -283,20 +283,20 @@ impl Scheduler {
     /// inputs. `None` means a site with no measurements.
     fn time_saved_by_move(&self, task: u32, target: Option<u32>, moved: &MovedDownloads) -> Span {
         let (fetch, class) = (&self.estimates.fetches[&task], self.tasks.get(task).class);
-        let (holder, unmeasured_site) = (self.estimates.site(fetch.site), Site::default());
+        let (source, unmeasured_site) = (self.estimates.site(fetch.site), Site::default());
         // Estimate the remaining download time at the current site. If the download's speed is not
         // being measured (`awaited` is empty), assume that it needs as much time again as it has
         // taken. Otherwise use the link's backlog, minus the downloads that this search has already
         // moved away.
-        let download_here = match sum_bytes(holder.missing(&fetch.inputs)) {
+        let download_here = match sum_bytes(source.missing(&fetch.inputs)) {
             0 => return Span::ZERO,
             _ if fetch.awaited.is_empty() => self.now.since(fetch.since),
             bytes => {
-                let pending = holder.download.pending_bytes;
+                let pending = source.download.pending_bytes;
                 let remaining_bytes = pending
                     .saturating_sub(moved.removed_bytes.get(&fetch.site).copied().unwrap_or(0));
                 Span(scale(
-                    holder.download.remaining(self.now, bytes).0,
+                    source.download.remaining(self.now, bytes).0,
                     remaining_bytes,
                     pending,
                 ))
@@ -311,8 +311,8 @@ impl Scheduler {
                 .filter(|file| files.contains(&file.digest));
             bytes.saturating_sub(sum_bytes(task_files.copied()))
         });
-        let other = target.map_or(&unmeasured_site, |site| self.estimates.site(site));
-        let download_there = other.download_time(self.now, &fetch.inputs, extra_bytes);
+        let destination = target.map_or(&unmeasured_site, |site| self.estimates.site(site));
+        let download_there = destination.download_time(self.now, &fetch.inputs, extra_bytes);
         // The time to run the task and upload its result, at each site.
         let [rest_here, rest_there] = [fetch.site, target.unwrap_or(fetch.site)]
             .map(|site| self.turnaround(class, site).usual);

@@ -31,7 +31,7 @@ pub(super) struct Pass {
     /// The classes that found no slot, in scheduling order.
     pub blocked: Vec<u32>,
     /// When the scheduler last began to keep slots free for a master that is about to send a task
-    /// (see `replying_master`).
+    /// (see `awaited_master`).
     held_from: Option<Time>,
     /// Until when the last pass keeps slots free for that master, if it does.
     pub held_until: Option<Time>,
@@ -43,7 +43,7 @@ struct StepSearch {
     /// The next class of each step that may find a slot.
     next: BTreeSet<Rank>,
     /// The largest task sizes for which some child may have a slot.
-    free: Vec<Size>,
+    free_sizes: Vec<Size>,
     /// Whether tasks were placed since `free` was collected.
     is_outdated: bool,
     /// For each step, the number of classes that placed nothing although their size fits.
@@ -69,8 +69,12 @@ impl Scheduler {
         self.order
             .update_ladders(|class| self.classes.get(class).spec.size());
         self.group_new_tasks(inputs);
-        self.classes.projects.charge_up_to(self.now, &self.total);
-        self.classes.people.charge_up_to(self.now, &self.total);
+        self.classes
+            .projects
+            .charge_up_to(self.now, &self.total_resources);
+        self.classes
+            .submitters
+            .charge_up_to(self.now, &self.total_resources);
         self.reservations.begin_pass(self.now);
         self.review_slow_sites();
         self.reopen_released();
@@ -87,8 +91,12 @@ impl Scheduler {
         if !self.hand_over(out_len_max, inputs, out) {
             progress = PlacementProgress::BudgetSpent;
         }
-        self.classes.projects.record_dominant_shares(&self.total);
-        self.classes.people.record_dominant_shares(&self.total);
+        self.classes
+            .projects
+            .record_dominant_shares(&self.total_resources);
+        self.classes
+            .submitters
+            .record_dominant_shares(&self.total_resources);
         progress
     }
 
@@ -101,7 +109,7 @@ impl Scheduler {
     ) -> PlacementProgress {
         self.pass.blocked.clear();
         self.pass.held_until = None;
-        self.project.clear_awaited();
+        self.project_resources.clear_withheld();
         for supply in [Supply::Scarce, Supply::Ample] {
             if self.serve_heads(supply, out_len_max, inputs, out) == PlacementProgress::BudgetSpent
             {
@@ -132,10 +140,10 @@ impl Scheduler {
     ) -> PlacementProgress {
         let mut heads = Contenders(self.order.open()).heads(supply);
         let (mut misses, mut step_search) = (self.pass.blocked.len(), None);
-        let replying = if heads.is_empty() {
+        let awaited = if heads.is_empty() {
             None
         } else {
-            self.replying_master()
+            self.awaited_master()
         };
         while let Some((turn, index)) = heads.iter().map(|rank| self.turn_of(rank)).zip(0..).min() {
             if misses >= BLOCKED_MAX
@@ -151,12 +159,12 @@ impl Scheduler {
             let class = heads[index].class;
             // If several classes compete, place one task at a time, because each placement may
             // change whose turn it is.
-            let is_alone = heads.len() == 1 && replying.is_none();
+            let is_alone = heads.len() == 1 && awaited.is_none();
             let class_out_len_max = if is_alone { out_len_max } else { out.len() + 1 };
             let placed_before = out.len();
             // Keep the slot free instead of starting a long task, if a master with lower usage is
             // about to send a task.
-            let may_continue = if let Some((usage, until)) = replying
+            let may_continue = if let Some((usage, until)) = awaited
                 && usage < turn.project_usage
                 && self.has_long_tasks(class)
             {
@@ -195,13 +203,13 @@ impl Scheduler {
     fn begin_step_search(&self) -> Option<StepSearch> {
         let (ladder, mut search) = (self.order.open_ladder()?, StepSearch::default());
         if self.may_have_free_cores() {
-            search.free = self.leasable_sizes();
+            search.free_sizes = self.leasable_sizes();
         } else if self.pass.blocked.len() == BLOCKED_MAX {
             return Some(search);
         }
         search.next = ladder
             .steps()
-            .filter_map(|step| self.first_fitting(step, &search.free, Unbounded))
+            .filter_map(|step| self.first_fitting(step, &search.free_sizes, Unbounded))
             .collect();
         Some(search)
     }
@@ -210,9 +218,12 @@ impl Scheduler {
     /// exhausted or has had too many misses.
     fn next_after_miss(&self, search: &mut StepSearch, missed: Rank) -> Option<Rank> {
         if std::mem::take(&mut search.is_outdated) {
-            search.free = self.leasable_sizes();
+            search.free_sizes = self.leasable_sizes();
         }
-        let fits = self.may_fit(&self.classes.get(missed.class).spec.size(), &search.free);
+        let fits = self.should_visit(
+            &self.classes.get(missed.class).spec.size(),
+            &search.free_sizes,
+        );
         let is_set_aside = self.pass.blocked.contains(&missed.class)
             || self.order.parked().contains(&missed.class);
         let misses = search.misses.entry(missed.step).or_default();
@@ -224,19 +235,19 @@ impl Scheduler {
     fn next_of_step(&self, search: &StepSearch, rank: Rank, from: Bound<Rank>) -> Option<Rank> {
         self.first_fitting(
             self.order.open_ladder()?.step_of(&rank)?,
-            &search.free,
+            &search.free_sizes,
             from,
         )
     }
 
     fn first_fitting(&self, step: &Step, free: &[Size], from: Bound<Rank>) -> Option<Rank> {
-        step.fitting(from, |size| self.may_fit(size, free))
+        step.fitting(from, |size| self.should_visit(size, free))
             .find(|rank| !self.pass.blocked.contains(&rank.class))
     }
 
     /// Returns whether to visit a class of this size. While the blocked list has space, even a
     /// class that fits nowhere is visited, so that it can be marked as blocked.
-    fn may_fit(&self, size: &Size, free: &[Size]) -> bool {
+    fn should_visit(&self, size: &Size, free: &[Size]) -> bool {
         self.pass.blocked.len() < BLOCKED_MAX || free.iter().any(|free| size.fits(free))
     }
 
@@ -246,10 +257,13 @@ impl Scheduler {
             project_usage: self
                 .classes
                 .projects
-                .expected_usage(rank.master, &self.total),
+                .expected_usage(rank.master, &self.total_resources),
             project: rank.master.into(),
             priority: rank.priority,
-            person_usage: self.classes.people.expected_usage(rank.person, &self.total),
+            person_usage: self
+                .classes
+                .submitters
+                .expected_usage(rank.person, &self.total_resources),
             position: rank.position,
         }
     }
@@ -260,9 +274,12 @@ impl Scheduler {
     /// Some masters send their next task only after receiving a result. Such a master has nothing
     /// queued at the moment when its slot becomes free. Without a short wait, a long task of
     /// another master would take the slot.
-    fn replying_master(&mut self) -> Option<(u128, Time)> {
-        let replying = self.classes.projects.replying(&self.total)?;
-        self.may_hold().then_some(replying)
+    fn awaited_master(&mut self) -> Option<(u128, Time)> {
+        let awaited = self
+            .classes
+            .projects
+            .likely_to_submit(&self.total_resources)?;
+        self.may_hold().then_some(awaited)
     }
 
     /// Makes the workers whose reservations have ended available to all classes again. Returns
@@ -300,9 +317,9 @@ impl Scheduler {
             (supply != class.supply).then_some((number, supply))
         });
         for (class, supply) in Vec::from_iter(changed) {
-            let old = self.rank(class);
+            let old_rank = self.rank(class);
             self.classes.get_mut(class).supply = supply;
-            self.update_rank(class, old);
+            self.update_rank(class, old_rank);
         }
     }
 

@@ -82,12 +82,12 @@ impl Scheduler {
                 next_rank.is_none_or(|next_rank| current_rank < next_rank)
             })
         {
-            if let Some(limit) = self.limit_of(class) {
+            if let Some(limit) = self.blocking_limit(class) {
                 // Hold back the project's counted resources, such as licences, for this class. If
                 // it needs 4 licences, later classes that need 1 would otherwise take each licence
                 // as it becomes free. Skip this if no child could run the class.
                 if limit == WaitReason::ProjectResourcesInUse && self.has_child_for(class) {
-                    self.project
+                    self.project_resources
                         .withhold_for(&self.classes.get(class).spec.project_resources);
                 }
                 // The class waits for a limit, not for a slot, so it is not blocked.
@@ -166,7 +166,7 @@ impl Scheduler {
             key: self.tasks.get(task).key,
             child: holder.id,
         };
-        if self.has_distant_children() {
+        if self.tracks_transfers() {
             self.estimates
                 .begin_fetch(self.now, task, self.children.get(child), inputs);
         }
@@ -194,8 +194,9 @@ impl Scheduler {
     ) -> Option<(u32, u32, SlotKind)> {
         let mut task = self.classes.get(class).queue.first;
         for _ in 0..AVOIDING_SKIPPED_MAX {
-            let queue = self.classes.get(class);
-            let has_candidates = !queue.free_slots.is_empty() || !queue.prefetching.is_empty();
+            let class_state = self.classes.get(class);
+            let has_candidates =
+                !class_state.free_slots.is_empty() || !class_state.prefetching.is_empty();
             if task == NO_TASK || !has_candidates {
                 return None;
             }
@@ -221,7 +222,7 @@ impl Scheduler {
         inputs.clear();
         if algorithm == Algorithm::CachedFiles
             || self.custom_policy.is_some()
-            || self.has_distant_children()
+            || self.tracks_transfers()
         {
             task_inputs.for_each_input(key, &mut |file| inputs.push(file));
             self.set_assumed_inputs(class, inputs);
@@ -238,13 +239,13 @@ impl Scheduler {
         }
         // Candidates are collected per class. A task that has already failed or been lost somewhere
         // needs further checks.
-        let must_filter_candidates = self.too_small_disks.contains_key(&key)
+        let needs_task_checks = self.too_small_disks.contains_key(&key)
             || self.has_moved_tasks() && self.moves_of(key) > 0
-            || avoid.is_some() && self.foremen > 1;
+            || avoid.is_some() && self.foreman_count > 1;
         // `FirstCome` needs only one candidate, or a few to compare sites. All other cases need the
         // full list.
         let candidates_max = if algorithm != Algorithm::FirstCome
-            || must_filter_candidates
+            || needs_task_checks
             || self.custom_policy.is_some()
         {
             usize::MAX
@@ -255,13 +256,13 @@ impl Scheduler {
         };
         let mut kind = SlotKind::Running;
         self.collect_candidates(class, kind, avoid, candidates_max);
-        if must_filter_candidates {
+        if needs_task_checks {
             self.drop_unsuitable_candidates(task);
         }
         if self.candidates.is_empty() {
             kind = SlotKind::Prefetched;
             self.collect_candidates(class, kind, avoid, candidates_max);
-            if must_filter_candidates {
+            if needs_task_checks {
                 self.drop_unsuitable_candidates(task);
             }
         }
@@ -272,7 +273,7 @@ impl Scheduler {
     /// Returns whether a task's inputs or run time are large enough to make comparing sites
     /// worthwhile.
     fn compares_sites(&self, class: u32, inputs: &[FileRef]) -> bool {
-        (self.foremen > 1 || self.estimates.site_count > 1)
+        (self.foreman_count > 1 || self.estimates.site_count > 1)
             && (inputs.iter().any(is_large)
                 || self.typical_task(class).run_time >= COMPARED_RUN_MIN)
     }
@@ -298,11 +299,13 @@ impl Scheduler {
                 .estimates
                 .site(child.site_number)
                 .download_time(sched.now, inputs, 0);
-            let delay = sched.turnaround(class, child.site_number).usual
+            let site_delay = sched.turnaround(class, child.site_number).usual
                 - sched.typical_task(class).run_time;
             (
                 child.has_backlog() && sched.is_full_site(class, number),
-                download + sched.run_time_at(class, number).unwrap_or(default_run_time) + delay,
+                download
+                    + sched.run_time_at(class, number).unwrap_or(default_run_time)
+                    + site_delay,
             )
         })
     }
@@ -341,7 +344,7 @@ impl Scheduler {
     }
 
     /// Returns the child that a queued task avoids, for example because the task was lost there.
-    /// The child is identified by its `offering_since` value.
+    /// The child is identified by its `offer_period_id` value.
     fn child_to_avoid(&self, class: u32, task: u32) -> Option<NonZeroU32> {
         let task = self.tasks.get(task);
         let SchedulingState::Ready { avoid, .. } = task.state else {
@@ -404,7 +407,7 @@ impl Scheduler {
                 if kind == SlotKind::Running {
                     class.prefetching.push(child);
                 }
-            } else if avoid != Some(self.children.get(child.number).offering_since) {
+            } else if avoid != Some(self.children.get(child.number).offer_period_id) {
                 self.candidates.push(child);
             }
         }
@@ -442,9 +445,9 @@ impl Scheduler {
             return false;
         };
         // Half of the queue is kept back, so that the last tasks go to the children that are idle first.
-        let share = u64::from(class.queue.length) / (2 * self.children.placeable().max(1));
+        let queue_share = u64::from(class.queue.length) / (2 * self.children.placeable().max(1));
         let is_contended =
-            self.classes.projects.is_contended() || self.classes.people.is_contended();
+            self.classes.projects.is_contended() || self.classes.submitters.is_contended();
         let child = self.children.get_mut(child);
         // Do not prefetch if a blocked class could run on this child, because the prefetched task
         // would take the slot that the blocked class is waiting for.
@@ -458,7 +461,13 @@ impl Scheduler {
                 .class_leases(*other, &self.classes.get(*other).spec.request)
                 .slots
                 > 0
-        }) && child.may_prefetch(class_number, &class.spec.request, mean, share, is_contended)
+        }) && child.may_prefetch(
+            class_number,
+            &class.spec.request,
+            mean,
+            queue_share,
+            is_contended,
+        )
     }
 }
 

@@ -20,7 +20,7 @@ pub(super) struct ProjectResources {
     has_unknown_leases: bool,
     /// The resources that classes earlier in the current pass are waiting for. Later classes may
     /// not take these resources, so that small requests do not starve large ones.
-    awaited: Counted,
+    withheld: Counted,
 }
 
 impl ProjectResources {
@@ -45,14 +45,14 @@ impl ProjectResources {
 
     /// Returns the reason why a task with this request may not be leased now.
     #[inline]
-    pub fn limit_of(&self, request: &Counted) -> Option<WaitReason> {
+    pub fn blocking_limit(&self, request: &Counted) -> Option<WaitReason> {
         if request.is_empty() {
             None
         } else if request.times_in(&self.total) == 0 {
             Some(WaitReason::ProjectHasTooFew)
         } else {
-            let is_awaited = request.iter().any(|(name, _)| self.awaited.get(name) > 0);
-            (is_awaited || self.leasable_count(request) == 0)
+            let is_withheld = request.iter().any(|(name, _)| self.withheld.get(name) > 0);
+            (is_withheld || self.leasable_count(request) == 0)
                 .then_some(WaitReason::ProjectResourcesInUse)
         }
     }
@@ -64,42 +64,43 @@ impl ProjectResources {
                 self.used.get(name).saturating_add(*amount) > self.total.get(name)
             };
             let lacking = request.iter().filter(is_lacking).collect();
-            self.awaited.add(&lacking, 1);
+            self.withheld.add(&lacking, 1);
         }
     }
 
-    /// Clears `awaited` at the start of a pass.
-    pub fn clear_awaited(&mut self) {
-        self.awaited = Counted::NONE;
+    /// Clears `withheld` at the start of a pass.
+    pub fn clear_withheld(&mut self) {
+        self.withheld = Counted::NONE;
     }
 }
 
 impl Scheduler {
     /// Sets the project's total resources. Must be called before any class is created.
     pub fn set_project_resources(&mut self, total: Counted) {
-        self.project.total = total;
+        self.project_resources.total = total;
     }
 
     pub fn project_resources(&self) -> &Counted {
-        &self.project.total
+        &self.project_resources.total
     }
 
     /// Returns how much of the project's counted resources the leases occupy.
     pub fn used_project_resources(&self) -> &Counted {
-        &self.project.used
+        &self.project_resources.used
     }
 
     /// Returns a queued task's request that exceeds the project's total, if there is one.
     pub fn excessive_request(&self) -> Option<&Counted> {
         let ranks = self.order.all().iter().take(CLASSES_CHECKED_MAX);
         let mut requests = ranks.map(|rank| &self.classes.get(rank.class).spec.project_resources);
-        requests
-            .find(|request| self.project.limit_of(request) == Some(WaitReason::ProjectHasTooFew))
+        requests.find(|request| {
+            self.project_resources.blocking_limit(request) == Some(WaitReason::ProjectHasTooFew)
+        })
     }
 
     /// Sets whether workers or foremen may hold leases that they have not reported yet. While that
     /// is true, no task is given project resources.
     pub fn set_has_unknown_leases(&mut self, has_unknown: bool) {
-        self.project.has_unknown_leases = has_unknown;
+        self.project_resources.has_unknown_leases = has_unknown;
     }
 }

@@ -74,7 +74,7 @@ pub(super) struct Health {
     /// The end and the cause of the current quarantine.
     quarantine: Option<(Time, QuarantineCause)>,
     /// The number of quarantines since the last success.
-    quarantines: u32,
+    quarantine_count: u32,
     streak: FailureStreak,
 }
 
@@ -102,7 +102,7 @@ impl Health {
     /// Whether a child that holds `leases` leases may get another. A child on trial gets one lease
     /// at a time.
     pub fn allows_lease(&self, leases: u32) -> bool {
-        self.quarantines == 0 || leases == 0
+        self.quarantine_count == 0 || leases == 0
     }
 
     /// Adds a failure. Returns the length of the streak if it is too long to be the tasks' fault.
@@ -131,11 +131,11 @@ fn is_unlikely(length: u64, failed: u64, succeeded: u64) -> bool {
         failed.min(SAMPLE_COUNT_MAX),
         succeeded.min(SAMPLE_COUNT_MAX),
     );
-    let mut probability = 1 << CHANCE_BITS;
+    let mut probability = 1 << PROBABILITY_BITS;
     for _ in 0..length.min(SAMPLE_COUNT_MAX) {
         // Add one to each count (Laplace smoothing), because a rate of 0 or 1 is never certain.
         probability = probability * (failed + 1) / (failed + succeeded + 2);
-        if probability < 1 << (CHANCE_BITS - UNLIKELY_BITS) {
+        if probability < 1 << (PROBABILITY_BITS - UNLIKELY_BITS) {
             return true;
         }
     }
@@ -172,12 +172,12 @@ impl Scheduler {
         };
         let category = self.classes.get(self.tasks.get(task).class).category;
         let counts = &mut self.categories.get_mut(category).ends;
-        let before = *counts;
+        let earlier_counts = *counts;
         let child = self.children.get_mut(number);
-        let suspicion = match quality {
+        let quarantine_cause = match quality {
             AttemptQuality::Succeeded => {
                 counts.succeeded += 1;
-                return self.end_trial(number);
+                return self.mark_healthy(number);
             }
             AttemptQuality::HostFault(loss) if child.kind == ChildKind::Worker => {
                 Some(QuarantineCause::Loss(loss))
@@ -186,11 +186,11 @@ impl Scheduler {
             // workers and stops offering the faulty ones.
             AttemptQuality::Failed | AttemptQuality::HostFault(_) => {
                 counts.failed += 1;
-                let length = child.health.add_failure(category, before);
+                let length = child.health.add_failure(category, earlier_counts);
                 length.map(QuarantineCause::Failures)
             }
         };
-        suspicion.is_some_and(|cause| self.begin_quarantine(now, number, cause))
+        quarantine_cause.is_some_and(|cause| self.begin_quarantine(now, number, cause))
     }
 
     /// Ends the quarantines that are over; returns their children, which are on trial now.
@@ -218,7 +218,7 @@ impl Scheduler {
             return false;
         };
         let holder = task.state.child().map(|number| self.children.get(number));
-        holder.is_some_and(|holder| self.can_avoid(task.class, holder.offering_since))
+        holder.is_some_and(|holder| self.can_avoid(task.class, holder.offer_period_id))
     }
 
     /// Removes and returns the ready tasks that no child could run, however long they wait.
@@ -248,7 +248,7 @@ impl Scheduler {
         for child in self.children.iter() {
             match self.eligibility(class, None, child).err()? {
                 Ineligible::TooSmall | Ineligible::Quarantined => {}
-                Ineligible::NoTime if self.awaits_fresh_worker(class, child) => return None,
+                Ineligible::NoTime if self.awaits_new_worker(class, child) => return None,
                 Ineligible::Refused | Ineligible::Drained | Ineligible::NoTime => {
                     loss = Loss::NotServed
                 }
@@ -282,21 +282,21 @@ impl Scheduler {
         if health.is_quarantined() {
             return false;
         }
-        let doublings = health.quarantines.min(DOUBLINGS_MAX);
+        let doublings = health.quarantine_count.min(DOUBLINGS_MAX);
         let until = now + Span((QUARANTINE_MIN.0 << doublings).min(QUARANTINE_MAX.0));
         self.children.change(number, |child| {
             child.health.quarantine = Some((until, cause));
-            child.health.quarantines += 1;
+            child.health.quarantine_count += 1;
         });
         self.quarantined.insert((until, number));
         true
     }
 
     /// Marks a child as healthy after a success. Returns whether it was quarantined or on trial.
-    fn end_trial(&mut self, number: u32) -> bool {
+    fn mark_healthy(&mut self, number: u32) -> bool {
         let health = &mut self.children.get_mut(number).health;
         health.streak.length = 0;
-        if health.quarantines == 0 {
+        if health.quarantine_count == 0 {
             return false;
         }
         self.forget_quarantine(number);
@@ -321,7 +321,7 @@ const QUARANTINE_MAX: Span = Span::secs(300);
 /// The cap on doublings of the quarantine, which is enough to exceed [`QUARANTINE_MAX`].
 const DOUBLINGS_MAX: u32 = 16;
 /// The number of fractional bits in a fixed-point probability.
-const CHANCE_BITS: u32 = 40;
+const PROBABILITY_BITS: u32 = 40;
 /// A streak with a probability below 2^-N is not considered a coincidence. The value 20 means about
 /// one in a million.
 const UNLIKELY_BITS: u32 = 20;

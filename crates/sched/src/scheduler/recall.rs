@@ -34,7 +34,7 @@ pub(super) struct Recalled {
 impl Scheduler {
     /// Whether a child may hold a task that has not begun.
     pub fn may_have_unstarted(&self) -> bool {
-        self.counts.leased > 0 && (self.prefetched > 0 || !self.backlogged_foremen.is_empty())
+        self.counts.leased > 0 && (self.prefetched_count > 0 || !self.backlogged_foremen.is_empty())
     }
 
     /// Returns up to `limit` leased tasks that may not have started, and for which other children
@@ -125,7 +125,10 @@ impl Scheduler {
     pub(super) fn may_move_to(&self, task: u32, child: u32) -> bool {
         let target = self.children.get(child);
         let has_known_free_slots = target.kind == ChildKind::Worker
-            || target.report.as_ref().is_some_and(|site| site.has_shapes);
+            || target
+                .report
+                .as_ref()
+                .is_some_and(|report| report.has_shapes);
         let recalled = self.recalled.get(&self.tasks.get(task).key);
         let returned_at = recalled.and_then(|recalled| recalled.returned_at);
         returned_at.is_none_or(|at| has_known_free_slots && at + MOVE_INTERVAL_MIN <= self.now)
@@ -251,8 +254,8 @@ impl Scheduler {
         let mut backlogs = Vec::new();
         for id in &self.backlogged_foremen {
             if let Some(number) = self.children.find(*id)
-                && let Some(site) = &mut self.children.get_mut(number).report
-                && std::mem::take(&mut site.is_new)
+                && let Some(report) = &mut self.children.get_mut(number).report
+                && std::mem::take(&mut report.is_new)
             {
                 backlogs.push((number, self.reported_backlog(number)));
             }
@@ -264,8 +267,9 @@ impl Scheduler {
         let mut waiting = WaitingByClass::new();
         if self.children.get(child).report.is_some() {
             for task in self.candidates_for_recall(child) {
-                let (count, last) = waiting.entry(self.tasks.get(task).class).or_default();
-                (*count, *last) = (*count + 1, self.tasks.position(task).max(*last));
+                let (count, last_position) = waiting.entry(self.tasks.get(task).class).or_default();
+                (*count, *last_position) =
+                    (*count + 1, self.tasks.position(task).max(*last_position));
             }
         }
         waiting
@@ -296,8 +300,8 @@ impl Scheduler {
     /// Returns the leases of a child that may not have begun, the most likely first.
     fn candidates_for_recall(&self, number: u32) -> Vec<u32> {
         let child = self.children.get(number);
-        if let Some(site) = &child.report {
-            let keys = site.waiting.values().flatten();
+        if let Some(report) = &child.report {
+            let keys = report.waiting.values().flatten();
             return keys.filter_map(|key| self.task_at(*key, number)).collect();
         }
         // Foremen on earlier releases send no reports, so any of their tasks may be waiting.
@@ -308,7 +312,7 @@ impl Scheduler {
         let classes = BTreeSet::from_iter(child.prefetched_by_class().map(|(class, _)| class));
         let mut tasks: Vec<u32> = (self.tasks.iter(&child.leases))
             .filter(|task| is_foreman || classes.contains(&self.tasks.get(*task).class))
-            .filter(|task| !self.is_speculative_run(*task))
+            .filter(|task| !self.is_speculative_copy(*task))
             // Skip tasks whose large inputs a site is still fetching, because `overdue` handles
             // those.
             .filter(|task| !is_foreman || !self.estimates.fetches.contains_key(task))

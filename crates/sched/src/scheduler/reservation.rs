@@ -203,7 +203,7 @@ impl Scheduler {
                     .has_room_beside(&used_at_opening, request)
                     || self
                         .backfill_time(class)
-                        .is_some_and(|bound| self.now + bound <= opening.at);
+                        .is_some_and(|run_time_max| self.now + run_time_max <= opening.at);
             }
         }
         true
@@ -217,7 +217,9 @@ impl Scheduler {
         let Some(&class) = self.pass.blocked.first() else {
             return;
         };
-        if self.prefetched == 0 || self.reservations.count(class) > 0 || !self.classes.has_several()
+        if self.prefetched_count == 0
+            || self.reservations.count(class) > 0
+            || !self.classes.has_several()
         {
             return;
         }
@@ -234,11 +236,11 @@ impl Scheduler {
                 continue;
             }
             let holder = self.children.get(child);
-            let latest = holder.leases.last;
+            let newest_lease = holder.leases.last;
             if self.count_tasks_ahead(
                 class,
-                self.tasks.get(latest).class,
-                self.tasks.position(latest),
+                self.tasks.get(newest_lease).class,
+                self.tasks.position(newest_lease),
             ) == 0
             {
                 continue;
@@ -274,11 +276,11 @@ impl Scheduler {
                     u64::from(self.classes.get(class).spec.request.resources.cores_milli)
                 };
                 let (mut wide_count, mut narrow_cores) = (0, 0);
-                for (&other, &(count, last)) in &waiting {
+                for (&other, &(count, last_position)) in &waiting {
                     if other == class {
                         wide_count = count;
                     } else if cores_of(other) < cores_of(class)
-                        && self.count_tasks_ahead(class, other, last) > 0
+                        && self.count_tasks_ahead(class, other, last_position) > 0
                     {
                         narrow_cores += u64::from(count) * cores_of(other);
                     }
@@ -336,7 +338,7 @@ impl Scheduler {
             let queue = &self.classes.get(class).queue;
             let first = queue.first;
             if queue.length > 0
-                && self.limit_of(class).is_none()
+                && self.blocking_limit(class).is_none()
                 && self.could_run_task(first, child)
                 && self.has_worker_to_reserve(class, child)
                 && !self.is_too_slow(class, child)
@@ -361,8 +363,8 @@ impl Scheduler {
         let is_ahead = |number: u32| {
             let other = self.classes.get(number);
             number != class
-                && (other.person, other.supply, other.category)
-                    == (entry.person, entry.supply, entry.category)
+                && (other.submitter_share, other.supply, other.category)
+                    == (entry.submitter_share, entry.supply, entry.category)
                 && other.spec.policy.priority >= entry.spec.policy.priority
         };
         let ahead = site
@@ -403,22 +405,28 @@ impl Scheduler {
     fn count_tasks_ahead(&self, class: u32, rival: u32, position: u64) -> u32 {
         let count_max = self.reservations.count(class) + 1;
         let (entry, rival) = (self.classes.get(class), self.classes.get(rival));
-        let (request, total) = (&entry.spec.request, &self.total);
+        let (request, total) = (&entry.spec.request, &self.total_resources);
         let all_if = |is_ahead: bool| if is_ahead { count_max } else { 0 };
         // Follow the scheduling order: scarce workers, project share, priority, submitter share,
         // and finally queue position.
         let tasks_ahead = if entry.supply != rival.supply {
             all_if(entry.supply < rival.supply)
-        } else if entry.master != rival.master {
-            self.classes
-                .projects
-                .tasks_before(entry.master, rival.master, request, total)
+        } else if entry.project_share != rival.project_share {
+            self.classes.projects.tasks_before(
+                entry.project_share,
+                rival.project_share,
+                request,
+                total,
+            )
         } else if entry.spec.policy.priority != rival.spec.policy.priority {
             all_if(entry.spec.policy.priority > rival.spec.policy.priority)
-        } else if entry.person != rival.person {
-            self.classes
-                .people
-                .tasks_before(entry.person, rival.person, request, total)
+        } else if entry.submitter_share != rival.submitter_share {
+            self.classes.submitters.tasks_before(
+                entry.submitter_share,
+                rival.submitter_share,
+                request,
+                total,
+            )
         } else {
             entry.queue.count_before(&self.tasks, position, count_max)
         };

@@ -42,7 +42,7 @@ pub(super) struct ReservedTasks {
     by_task: FxHashMap<u32, Option<StagedTask>>,
     staged: BTreeSet<StagedTask>,
     /// Tasks that have left their queue, and so their reserve, since the last `take_unreserved`.
-    departed: Vec<TaskKey>,
+    unreserved: Vec<TaskKey>,
 }
 
 /// A task whose inputs are at a site.
@@ -61,7 +61,7 @@ impl ReservedTasks {
     #[inline]
     pub fn note_departure(&mut self, task: u32, key: TaskKey) {
         if !self.by_task.is_empty() && self.remove(task) {
-            self.departed.push(key);
+            self.unreserved.push(key);
         }
     }
 
@@ -118,7 +118,7 @@ impl Scheduler {
 
     /// Takes the reserved tasks that have left their queue, for example because they were leased.
     pub fn take_unreserved(&mut self) -> Vec<TaskKey> {
-        std::mem::take(&mut self.reserved.departed)
+        std::mem::take(&mut self.reserved.unreserved)
     }
 
     /// Describes a class's tasks. Returns `None` if they cannot be in a reserve, because they have
@@ -160,9 +160,9 @@ impl Scheduler {
         let entry = self.classes.get(class.0);
         let request = &entry.spec.request;
         // Skip the capability check for a site without workers, which reports no capabilities yet.
-        let is_too_old =
+        let lacks_capabilities =
             child.capabilities != Capabilities::NONE && !child.capabilities.contains(entry.needs);
-        if is_too_old
+        if lacks_capabilities
             || child.has_name_among(&entry.spec.excluded)
             || Self::failing_until(class.0, child).is_some()
         {
@@ -180,9 +180,9 @@ impl Scheduler {
             .iter()
             .map(|pool| pool.slots(request, slots_per_worker))
             .fold(0, u64::saturating_add);
-        let allowed = offer.cores_milli_max.unwrap_or(u64::MAX)
+        let slots_max = offer.cores_milli_max.unwrap_or(u64::MAX)
             / u64::from(request.resources.cores_milli.max(1));
-        (current_slots.into(), pool_slots.min(allowed))
+        (current_slots.into(), pool_slots.min(slots_max))
     }
 
     /// Returns the expected run time of a class at a site. The site's speed is computed from
@@ -253,8 +253,8 @@ impl Scheduler {
             .resources
             .cores_milli
             .max(1);
-        let round = self.total.to_resources().cores_milli / cores_milli;
-        if position - self.tasks.position(first) <= round.into() {
+        let tasks_per_round = self.total_resources.to_resources().cores_milli / cores_milli;
+        if position - self.tasks.position(first) <= tasks_per_round.into() {
             return true;
         }
         let followers = self
@@ -267,7 +267,7 @@ impl Scheduler {
         let remaining =
             std::iter::once(class)
                 .chain(earlier)
-                .try_fold(round, |remaining, class| {
+                .try_fold(tasks_per_round, |remaining, class| {
                     remaining.checked_sub(self.classes.get(class).queue.count_before(
                         &self.tasks,
                         position,
@@ -290,13 +290,13 @@ pub struct QueueWalk<'a> {
     sched: &'a Scheduler,
     /// For each priority and submitter, a heap with the next task of each class, as `(queue
     /// position, task index)`.
-    queues: BTreeMap<PersonTurn, BinaryHeap<Reverse<(u64, u32)>>>,
+    queues: BTreeMap<SubmitterTurn, BinaryHeap<Reverse<(u64, u32)>>>,
     skipped: BTreeSet<u32>,
 }
 
 /// Orders the submitters. `core_time` sums the expected core time of their tasks visited so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct PersonTurn {
+struct SubmitterTurn {
     priority: Reverse<i32>,
     core_time: u128,
     person: u32,
@@ -307,7 +307,7 @@ impl<'a> QueueWalk<'a> {
     pub fn new(sched: &'a Scheduler) -> Self {
         let mut queues: BTreeMap<_, BinaryHeap<_>> = BTreeMap::new();
         for rank in sched.order.all().iter().take(RESERVED_TASKS_MAX) {
-            let turn = PersonTurn {
+            let turn = SubmitterTurn {
                 priority: rank.priority,
                 core_time: 0,
                 person: rank.person,

@@ -31,22 +31,22 @@ impl RunTimes {
     }
 
     /// Adds the run time of a finished attempt.
-    pub fn add(&mut self, wall: Span) {
-        let wall = wall.0.min(WALL_US_MAX);
-        let scaled = wall << SCALE_BITS;
+    pub fn add(&mut self, run_time: Span) {
+        let run_time = run_time.0.min(WALL_US_MAX);
+        let scaled = run_time << SCALE_BITS;
         self.recent = match self.samples {
             0 => scaled,
             _more if std::mem::take(&mut self.is_outdated) => scaled,
             _more => self.recent - (self.recent >> WEIGHT_BITS) + (scaled >> WEIGHT_BITS),
         };
         self.samples += 1;
-        self.total_us = self.total_us.saturating_add(wall);
+        self.total_us = self.total_us.saturating_add(run_time);
     }
 
     /// Adds the run time of an attempt that was stopped early. It raises the total time but not the
     /// sample count, so it increases the arithmetic mean.
-    pub fn add_unfinished(&mut self, wall: Span) {
-        self.total_us = self.total_us.saturating_add(wall.0.min(WALL_US_MAX));
+    pub fn add_unfinished(&mut self, run_time: Span) {
+        self.total_us = self.total_us.saturating_add(run_time.0.min(WALL_US_MAX));
     }
 
     /// Returns the moving average (at least 1 us), or `None` before the first sample.
@@ -64,7 +64,7 @@ impl RunTimes {
 #[derive(Debug)]
 pub(super) struct Category {
     name: Arc<str>,
-    classes: u32,
+    class_count: u32,
     /// The value of `Categories::clock` when the category lost its last class.
     idle_since: u64,
     pub run_times: RunTimes,
@@ -80,7 +80,7 @@ pub(super) struct Category {
 #[derive(Debug, Default)]
 pub(super) struct Categories {
     categories: Vec<Option<Category>>,
-    free: Vec<u32>,
+    free_numbers: Vec<u32>,
     by_name: BTreeMap<Arc<str>, u32>,
     /// Categories without a class, keyed by `idle_since`.
     idle: BTreeMap<u64, u32>,
@@ -94,20 +94,23 @@ impl Categories {
     pub fn acquire(&mut self, name: &str) -> u32 {
         if let Some(number) = self.by_name.get(name).copied() {
             let idle_since = self.get(number).idle_since;
-            self.get_mut(number).classes += 1;
+            self.get_mut(number).class_count += 1;
             self.idle.remove(&idle_since);
             return number;
         }
         let name: Arc<str> = name.into();
         let category = Category {
             name: name.clone(),
-            classes: 1,
+            class_count: 1,
             idle_since: 0,
             run_times: RunTimes::default(),
             estimate: CategoryEstimate::default(),
             ends: EndCounts::default(),
         };
-        let number = self.free.pop().unwrap_or(self.categories.len() as u32);
+        let number = self
+            .free_numbers
+            .pop()
+            .unwrap_or(self.categories.len() as u32);
         if number as usize == self.categories.len() {
             self.categories.push(None);
         }
@@ -122,8 +125,8 @@ impl Categories {
         self.clock += 1;
         let now = self.clock;
         let category = self.get_mut(number);
-        category.classes -= 1;
-        if category.classes > 0 {
+        category.class_count -= 1;
+        if category.class_count > 0 {
             return None;
         }
         category.idle_since = now;
@@ -135,7 +138,7 @@ impl Categories {
         if let Some(category) = self.categories[oldest as usize].take() {
             self.by_name.remove(&category.name);
         }
-        self.free.push(oldest);
+        self.free_numbers.push(oldest);
         Some(oldest)
     }
 

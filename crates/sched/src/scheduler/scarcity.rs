@@ -29,7 +29,7 @@ pub(super) struct WorkerCensus {
     /// Disk space is zeroed in the keys, because it varies between otherwise equal workers.
     workers: BTreeMap<Resources, u64>,
     /// The shapes of the scarce workers that waiting tasks need for their GPUs or memory.
-    wanted_shapes: BTreeSet<Resources>,
+    contested_shapes: BTreeSet<Resources>,
     has_changed: bool,
 }
 
@@ -49,31 +49,33 @@ impl WorkerCensus {
         std::mem::take(&mut self.has_changed)
     }
 
-    /// Recomputes `wanted_shapes` from the requests of the waiting `Scarce` classes.
+    /// Recomputes `contested_shapes` from the requests of the waiting `Scarce` classes.
     pub fn set_waiting(&mut self, requests: impl Iterator<Item = Resources>) {
         let needs = requests.map(|request| Resources {
             cores_milli: 0,
             disk_bytes: 0,
             ..request
         });
-        let mut wanted = BTreeSet::new();
-        for need in needs.take(WANTED_MAX).filter(|need| self.is_scarce(need)) {
-            wanted.extend(self.workers.keys().filter(|shape| need.fits(shape)));
+        let mut contested = BTreeSet::new();
+        for need in needs.take(REQUESTS_MAX).filter(|need| self.is_scarce(need)) {
+            contested.extend(self.workers.keys().filter(|shape| need.fits(shape)));
         }
-        self.has_changed |= wanted != self.wanted_shapes;
-        self.wanted_shapes = wanted;
+        self.has_changed |= contested != self.contested_shapes;
+        self.contested_shapes = contested;
     }
 
     /// Returns `Scarce` if a request needs scarce GPUs or memory, or if it fits only on workers in
-    /// `wanted_shapes` (the special case in the module documentation).
+    /// `contested_shapes` (the special case in the module documentation).
     pub fn supply_for(&self, request: &Resources) -> Supply {
         let request = Resources {
             disk_bytes: 0,
             ..*request
         };
         let mut fitting = self.workers.keys().filter(|shape| request.fits(shape));
-        let is_wanted = |shape| self.wanted_shapes.contains(shape);
-        if self.is_scarce(&request) || !self.wanted_shapes.is_empty() && fitting.all(is_wanted) {
+        let is_contested = |shape| self.contested_shapes.contains(shape);
+        if self.is_scarce(&request)
+            || !self.contested_shapes.is_empty() && fitting.all(is_contested)
+        {
             Supply::Scarce
         } else {
             Supply::Ample
@@ -127,4 +129,4 @@ impl Scheduler {
 }
 
 /// The maximum number of requests that `set_waiting` looks at.
-const WANTED_MAX: usize = 64;
+const REQUESTS_MAX: usize = 64;

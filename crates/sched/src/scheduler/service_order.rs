@@ -149,9 +149,9 @@ impl ServiceOrder {
     /// Builds the ladders when there are many classes, and drops them when there are few, so that
     /// ordinary workloads do not pay for them.
     pub fn update_ladders(&mut self, size_of: impl Fn(u32) -> Size) {
-        if self.all.len() < INDEXED_CLASSES_MIN / 2 {
+        if self.all.len() < LADDER_CLASSES_MIN / 2 {
             self.ladders = None;
-        } else if self.all.len() >= INDEXED_CLASSES_MIN && self.ladders.is_none() {
+        } else if self.all.len() >= LADDER_CLASSES_MIN && self.ladders.is_none() {
             self.ladders = Some(Ladders::default());
             for rank in self.all.clone() {
                 self.replace(None, Some(rank), size_of(rank.class));
@@ -210,7 +210,7 @@ impl Contenders<'_> {
         let mut next = self.0.first().copied();
         while let Some(first) = next.filter(|rank| rank.supply <= supply) {
             if first.supply == supply {
-                self.add_people(first, &mut heads);
+                self.add_head_per_person(first, &mut heads);
             }
             next = self.first_from(Excluded(first.end_of_project()));
         }
@@ -243,12 +243,12 @@ impl Contenders<'_> {
             && let Some(lower) = self.first_from(Excluded(rank.end_of_priority()))
             && lower <= rank.end_of_project()
         {
-            self.add_people(lower, heads);
+            self.add_head_per_person(lower, heads);
         }
     }
 
     /// Adds each person's first class that has the same project and priority as `first`.
-    fn add_people(&self, first: Rank, heads: &mut Heads) {
+    fn add_head_per_person(&self, first: Rank, heads: &mut Heads) {
         let next_person = |rank: &Rank| self.first_from(Excluded(rank.end_of_person()));
         let people = std::iter::successors(Some(first), next_person);
         heads.extend(people.take_while(|rank| *rank <= first.end_of_priority()));
@@ -260,4 +260,4 @@ impl Contenders<'_> {
 }
 
 /// The number of classes with ready tasks at which the ladders are built.
-const INDEXED_CLASSES_MIN: usize = 64;
+const LADDER_CLASSES_MIN: usize = 64;

@@ -8,14 +8,15 @@
 //! dominant share multiplied by time. The next free slot goes to the holder with the lowest usage
 //! relative to its weight. A holder that has used less than the others has **credit**.
 //!
-//! Running tasks are charged in advance, as if they took as long as the slowest holder's tasks
-//! typically do. Otherwise a holder with long tasks would take every slot before it had any usage.
+//! Running tasks are charged in advance, because otherwise a holder with long tasks would take every
+//! slot before it had any usage. The charge uses the longest typical run time of any holder. If Ann's
+//! tasks take a minute and Bob's an hour, each running task is charged for an hour.
 //!
 //! GPUs, memory and disk count only while they are **contested**, that is, while another holder's
 //! waiting tasks need them. Memory and disk must also be at least as heavily used as the cores,
 //! because otherwise they are not the bottleneck.
 //!
-//! At a foreman, a person's usage includes their tasks at other sites, which the parent reports.
+//! At a foreman, a submitter's usage includes tasks at other sites, which the parent reports.
 
 use std::collections::BTreeMap;
 
@@ -27,11 +28,11 @@ use super::resource_sum::ResourceSum;
 use super::run_times::RunTimes;
 use super::{ChildId, ChildKind, Scheduler};
 
-/// The holders that have classes, by number and by their key `K`.
+/// The holders that have classes. `K` names a holder, and a holder's *number* is its index here.
 #[derive(Debug, Default)]
 pub(super) struct Shares<K> {
     holders: Vec<Option<Share>>,
-    free: Vec<u32>,
+    free_numbers: Vec<u32>,
     by_key: BTreeMap<K, u32>,
     weights: BTreeMap<K, u32>,
     /// What holders use at other sites. A holder may be listed before its first class exists.
@@ -50,13 +51,13 @@ pub(super) struct Shares<K> {
 pub(super) struct Share {
     group: u32,
     weight: u32,
-    classes: u32,
+    class_count: u32,
     /// The number of the holder's classes that have ready tasks.
-    pub queues: u32,
+    pub ready_classes: u32,
     /// The resources that the holder's running tasks occupy.
     pub used: ResourceSum,
     /// The resources requested by tasks that are already leased but still wait for a slot.
-    pub waiting: ResourceSum,
+    pub prefetched: ResourceSum,
     /// Shows which resources the holder's ready tasks need. Each class with ready tasks adds its
     /// request once, however many tasks it has.
     pub queued: ResourceSum,
@@ -65,8 +66,8 @@ pub(super) struct Share {
     /// The resources that the holder's tasks occupy at other sites.
     elsewhere: ResourceSum,
     /// The holder's dominant share since the last pass, in units of 1 / [`WHOLE`].
-    part: u64,
-    /// The accumulated usage: `part` times microseconds, divided by the weight.
+    current_share: u64,
+    /// The accumulated usage: `current_share` times microseconds, divided by the weight.
     accumulated_usage: u128,
     /// Whether the holder had tasks at the last scheduling pass, or within `CREDIT_EXPIRY` before
     /// it.
@@ -90,8 +91,9 @@ impl Share {
     }
 
     /// Returns the weighted usage from occupying a dominant share for `span`.
-    fn charge(&self, part: u64, span: Span) -> u128 {
-        u128::from(part) * u128::from(span.0) * u128::from(DEFAULT_WEIGHT) / u128::from(self.weight)
+    fn charge(&self, dominant_share: u64, span: Span) -> u128 {
+        u128::from(dominant_share) * u128::from(span.0) * u128::from(DEFAULT_WEIGHT)
+            / u128::from(self.weight)
     }
 }
 
@@ -99,10 +101,10 @@ impl<K: Ord + Clone> Shares<K> {
     /// Adds a class to a holder, creating the holder if necessary. Returns the holder's number.
     pub fn acquire(&mut self, key: K, group: u32) -> u32 {
         if let Some(number) = self.by_key.get(&key).copied() {
-            self.get_mut(number).classes += 1;
+            self.get_mut(number).class_count += 1;
             return number;
         }
-        let number = self.free.pop().unwrap_or(self.holders.len() as u32);
+        let number = self.free_numbers.pop().unwrap_or(self.holders.len() as u32);
         if number as usize == self.holders.len() {
             self.holders.push(None);
         }
@@ -110,7 +112,7 @@ impl<K: Ord + Clone> Shares<K> {
         self.holders[number as usize] = Some(Share {
             group,
             weight,
-            classes: 1,
+            class_count: 1,
             elsewhere: self.elsewhere.get(&key).copied().unwrap_or_default(),
             ..Share::default()
         });
@@ -123,8 +125,8 @@ impl<K: Ord + Clone> Shares<K> {
     pub fn release(&mut self, key: &K) {
         let number = self.by_key[key];
         let share = self.get_mut(number);
-        share.classes -= 1;
-        if share.classes > 0 {
+        share.class_count -= 1;
+        if share.class_count > 0 {
             return;
         }
         let group = share.group;
@@ -135,7 +137,7 @@ impl<K: Ord + Clone> Shares<K> {
         }
         self.by_key.remove(key);
         self.holders[number as usize] = None;
-        self.free.push(number);
+        self.free_numbers.push(number);
     }
 
     /// Returns whether any holder competes with another.
@@ -181,14 +183,14 @@ impl<K: Ord + Clone> Shares<K> {
     /// Finds a holder that may be about to submit a task: its queues are empty, but one of its
     /// tasks has just finished. If there are several, picks the one with the lowest usage. Returns
     /// that usage, and the time until which to wait for the new task.
-    pub fn replying(&self, total: &ResourceSum) -> Option<(u128, Time)> {
+    pub fn likely_to_submit(&self, total: &ResourceSum) -> Option<(u128, Time)> {
         let holders = self
             .by_key
             .values()
             .map(|number| (*number, self.get(*number)));
         holders
             .filter(|(_, share)| {
-                share.queues == 0
+                share.ready_classes == 0
                     && share.is_active
                     && share.last_task_ended_at + REPLY_WAIT > self.charged_until
             })
@@ -207,15 +209,15 @@ impl<K: Ord + Clone> Shares<K> {
         let span = now.since(std::mem::replace(&mut self.charged_until, now));
         if !self.is_contended() {
             for share in self.holders.iter_mut().flatten() {
-                (share.accumulated_usage, share.part) = (0, 0);
+                (share.accumulated_usage, share.current_share) = (0, 0);
             }
             return;
         }
-        self.longest_run_time = RUN_MIN;
+        self.longest_run_time = RUN_TIME_MIN;
         let mut used = ResourceSum::default();
         for share in self.holders.iter_mut().flatten() {
             used.add_sum(&share.used);
-            share.accumulated_usage += share.charge(share.part, span);
+            share.accumulated_usage += share.charge(share.current_share, span);
             self.longest_run_time = self
                 .longest_run_time
                 .max(share.run_times.recent().unwrap_or_default());
@@ -233,7 +235,7 @@ impl<K: Ord + Clone> Shares<K> {
     pub fn record_dominant_shares(&mut self, total: &ResourceSum) {
         if self.is_contended() {
             for share in self.holders.iter_mut().flatten() {
-                share.part = share.dominant_share_of(share.used_everywhere(), total);
+                share.current_share = share.dominant_share_of(share.used_everywhere(), total);
             }
         }
     }
@@ -242,13 +244,13 @@ impl<K: Ord + Clone> Shares<K> {
         let mut wanted = ResourceSum::default();
         for share in members.iter().map(|number| self.get(*number)) {
             wanted.add_sum(&share.queued);
-            wanted.add_sum(&share.waiting);
+            wanted.add_sum(&share.prefetched);
         }
         for number in members {
             let share = self.get_mut(*number);
             share.contested = wanted;
             share.contested.subtract_sum(&share.queued);
-            share.contested.subtract_sum(&share.waiting);
+            share.contested.subtract_sum(&share.prefetched);
             share.contested = share.contested.without_ample(used, total);
         }
     }
@@ -257,40 +259,40 @@ impl<K: Ord + Clone> Shares<K> {
     ///
     /// When an idle holder becomes active, its usage is raised to the lowest usage among the active
     /// holders. In addition, no holder's usage may trail the highest usage by more than
-    /// `CREDIT_RUNS_MAX` units.
+    /// `CREDIT_UNITS_MAX` units.
     fn limit_credit(&mut self, now: Time, members: &[u32]) {
-        let present = || {
+        let active = || {
             members
                 .iter()
                 .map(|number| self.get(*number))
                 .filter(|share| share.is_active)
         };
-        let leader = present().max_by_key(|share| share.accumulated_usage);
+        let leader = active().max_by_key(|share| share.accumulated_usage);
         let (max_usage, credit_unit) = leader.map_or((0, 0), |share| {
             (
                 share.accumulated_usage,
                 share.charge(WHOLE, self.longest_run_time),
             )
         });
-        let min_usage = present()
+        let min_usage = active()
             .map(|share| share.accumulated_usage)
             .min()
             .unwrap_or(0);
         for number in members {
             let share = self.get_mut(*number);
-            let has_tasks = share.queues > 0 || share.used != ResourceSum::default();
-            let is_present =
+            let has_tasks = share.ready_classes > 0 || share.used != ResourceSum::default();
+            let is_active_now =
                 has_tasks || share.is_active && share.last_task_ended_at + CREDIT_EXPIRY > now;
-            if is_present && !share.is_active {
+            if is_active_now && !share.is_active {
                 share.accumulated_usage = share.accumulated_usage.max(min_usage);
             }
-            share.is_active = is_present;
+            share.is_active = is_active_now;
             // Allow only minimal credit to a holder that waits for uncontested GPUs, because no
             // other holder is causing that wait.
             let waits_for_uncontested_gpus =
                 share.queued.gpus_milli > 0 && share.contested.gpus_milli == 0;
-            let credit_units_max = if share.queues > 0 && !waits_for_uncontested_gpus {
-                CREDIT_RUNS_MAX
+            let credit_units_max = if share.ready_classes > 0 && !waits_for_uncontested_gpus {
+                CREDIT_UNITS_MAX
             } else {
                 1
             };
@@ -312,7 +314,7 @@ impl<K: Ord + Clone> Shares<K> {
                 share.dominant_share_of(share.used_everywhere(), total),
                 self.longest_run_time,
             )
-            + share.charge(share.dominant_share_of(share.waiting, total), run_time)
+            + share.charge(share.dominant_share_of(share.prefetched, total), run_time)
     }
 
     /// Returns how many tasks with this request a holder may start before it is `rival`'s turn.
@@ -341,24 +343,24 @@ impl<K: Ord + Clone> Shares<K> {
             .by_key
             .iter()
             .map(|(key, number)| (key, self.get(*number)));
-        let present = Vec::from_iter(holders.filter(|(_, share)| share.is_active));
-        if present.len() < 2 {
+        let active = Vec::from_iter(holders.filter(|(_, share)| share.is_active));
+        if active.len() < 2 {
             return Vec::new();
         }
-        let part = |share: &Share| share.dominant_share_of(share.used_everywhere(), total);
-        let used: u64 = present.iter().map(|(_, share)| part(share)).sum();
-        let weights: u64 = present
+        let share_of = |share: &Share| share.dominant_share_of(share.used_everywhere(), total);
+        let used: u64 = active.iter().map(|(_, share)| share_of(share)).sum();
+        let weights: u64 = active
             .iter()
             .map(|(_, share)| u64::from(share.weight))
             .sum();
         let percentages = |(key, share): (&K, &Share)| {
             (
                 key.clone(),
-                100 * part(share) / used.max(1),
+                100 * share_of(share) / used.max(1),
                 100 * u64::from(share.weight) / weights,
             )
         };
-        present.into_iter().map(percentages).collect()
+        active.into_iter().map(percentages).collect()
     }
 
     pub fn get_mut(&mut self, number: u32) -> &mut Share {
@@ -382,7 +384,7 @@ impl Scheduler {
     /// Returns, by submitter name, the resources used at sites other than the foreman `child`.
     /// Lists only submitters with tasks at that foreman, and is empty unless there are several.
     pub fn usage_elsewhere(&self, master: MasterId, child: ChildId) -> Vec<(String, Resources)> {
-        let people = &self.classes.people;
+        let people = &self.classes.submitters;
         let child = self
             .children
             .find(child)
@@ -400,7 +402,7 @@ impl Scheduler {
                 here.add(&class.spec.request, leases);
                 usage
                     .entry(&class.spec.submitter)
-                    .or_insert_with(|| self.usage_for_site(class.person, child.id))
+                    .or_insert_with(|| self.usage_for_site(class.submitter_share, child.id))
                     .subtract_sum(&here);
             }
         }
@@ -419,9 +421,9 @@ impl Scheduler {
     /// Leases that are still waiting for a slot at other sites are left out. Otherwise every site
     /// would hold the person back because of tasks that are not running anywhere.
     fn usage_for_site(&self, person: u32, site: ChildId) -> ResourceSum {
-        let share = self.classes.people.get(person);
+        let share = self.classes.submitters.get(person);
         let mut usage = share.used_everywhere();
-        usage.add_sum(&share.waiting);
+        usage.add_sum(&share.prefetched);
         let others = self
             .backlogged_foremen
             .iter()
@@ -440,7 +442,7 @@ impl Scheduler {
 
     /// Sets the resources that a project's submitters use at other sites.
     pub fn set_usage_elsewhere(&mut self, master: MasterId, usage: Vec<(String, Resources)>) {
-        let people = &mut self.classes.people;
+        let people = &mut self.classes.submitters;
         if usage.is_empty() && people.elsewhere.is_empty() {
             return;
         }
@@ -462,11 +464,11 @@ const DEFAULT_WEIGHT: u32 = 1_000;
 const WHOLE: u64 = 1 << 20;
 /// The maximum credit of a holder with ready tasks. One unit of credit is the use of all workers
 /// for the longest typical run time. The fairness guarantee Q1 is measured over the same period.
-const CREDIT_RUNS_MAX: u128 = 10;
+const CREDIT_UNITS_MAX: u128 = 10;
 /// How long to wait after a task has finished, in case its holder reacts by submitting another
 /// task.
 pub(super) const REPLY_WAIT: Span = Span::secs(1);
 /// The time without tasks after which a holder loses its accumulated credit.
 const CREDIT_EXPIRY: Span = Span::secs(60);
 /// The minimum time that a running task is assumed to take.
-const RUN_MIN: Span = Span::secs(1);
+const RUN_TIME_MIN: Span = Span::secs(1);

@@ -132,7 +132,7 @@ impl Scheduler {
             return false;
         };
         let slow = &mut self.slow_sites;
-        let since = slow
+        let held_since = slow
             .held
             .get(&id)
             .or(slow.held_before.get(&id))
@@ -141,16 +141,16 @@ impl Scheduler {
         // The other sites are stalled if no lease has begun or ended there for longer than one
         // turnaround. The excess time is added to their estimate below. It keeps growing, so the
         // slow site gets the task eventually.
-        let stalled = self.now.since(since.max(others.active_at)) - others.fastest;
+        let stalled_for = self.now.since(held_since.max(others.active_at)) - others.fastest;
         // Use a pessimistic estimate for this site, because a late result costs much more than an
         // idle slot.
         let worst_case = turnaround
             .long
             .max(turnaround.usual + Span(turnaround.usual.0 / 4));
         let is_held = is_link_unmeasured
-            || is_slower_than(others.fastest) && worst_case > others.finish_in + stalled;
+            || is_slower_than(others.fastest) && worst_case > others.finish_in + stalled_for;
         if is_held {
-            slow.held.insert(id, since);
+            slow.held.insert(id, held_since);
             let review_at = self.now + Span(task.run_time.0 / 8).clamp(MARGIN, REVIEW_INTERVAL_MAX);
             slow.review_at = Some(slow.review_at.unwrap_or(review_at).min(review_at));
             self.estimates.cpus_of(site).record_skip(

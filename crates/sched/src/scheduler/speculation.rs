@@ -11,9 +11,9 @@ use super::{ChildId, ChildKind, Placement, Scheduler};
 
 impl Scheduler {
     /// Starts a speculative copy of a task at another child with a free slot, if there is one.
-    pub(super) fn begin_speculative_run(&mut self, task: u32) -> Option<Placement> {
+    pub(super) fn start_speculative_copy(&mut self, task: u32) -> Option<Placement> {
         // A copy counts against limits, such as the maximum number of running tasks.
-        if self.limit_of(self.tasks.get(task).class).is_some() {
+        if self.blocking_limit(self.tasks.get(task).class).is_some() {
             return None;
         }
         // Collect the other children that have a free slot into `self.candidates`.
@@ -52,7 +52,7 @@ impl Scheduler {
             .filter(|_| !self.speculated_tasks.contains(&key))?;
         let is_running = matches!(self.tasks.get(task).state, SchedulingState::Running { .. });
         is_running
-            .then(|| self.begin_speculative_run(task))
+            .then(|| self.start_speculative_copy(task))
             .flatten()
     }
 
@@ -71,7 +71,7 @@ impl Scheduler {
     }
 
     /// Removes the speculative copy of a task. Returns the child that had it.
-    pub fn end_speculative_run(&mut self, key: TaskKey) -> Option<ChildId> {
+    pub fn end_speculative_copy(&mut self, key: TaskKey) -> Option<ChildId> {
         let child = self.speculative_child_of(key)?;
         self.speculated_tasks.remove(&key);
         self.remove(copy_key(key));
@@ -91,17 +91,17 @@ impl Scheduler {
     }
 
     /// Removes the speculative copies that a child holds.
-    pub fn end_speculative_runs_at(&mut self, child: ChildId) {
+    pub fn end_speculative_copies_at(&mut self, child: ChildId) {
         let speculated_keys: Vec<TaskKey> = self.speculated_tasks.iter().copied().collect();
         for key in speculated_keys {
             if self.speculative_child_of(key) == Some(child) {
-                self.end_speculative_run(key);
+                self.end_speculative_copy(key);
             }
         }
     }
 
     /// Returns whether a lease is a speculative copy.
-    pub(super) fn is_speculative_run(&self, task: u32) -> bool {
+    pub(super) fn is_speculative_copy(&self, task: u32) -> bool {
         self.tasks.get(task).key.task.0 >= COPY_BIT
     }
 }

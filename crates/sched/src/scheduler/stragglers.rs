@@ -27,9 +27,9 @@ pub struct Stragglers {
     pub aborted: Vec<Placement>,
     /// The attempts that continue, each with the child on which the caller must start a speculative
     /// copy.
-    pub speculative_runs: Vec<Placement>,
+    pub speculative_copies: Vec<Placement>,
     /// The tasks for which the caller must ask the master to permit a speculative copy.
-    pub requests: Vec<TaskKey>,
+    pub permit_requests: Vec<TaskKey>,
 }
 
 impl Scheduler {
@@ -46,12 +46,12 @@ impl Scheduler {
         let mut stragglers = Stragglers::default();
         for class in self.watched_classes.clone() {
             if self.classes.get(class).spec.has_speculation {
-                self.begin_speculative_runs(now, class, &mut stragglers);
+                self.start_speculative_copies(now, class, &mut stragglers);
                 continue;
             }
             let out = &mut stragglers.aborted;
             let before = out.len();
-            while let Some(straggler) = self.first_straggler(class)
+            while let Some(straggler) = self.next_straggler(class)
                 && straggler.due <= now
             {
                 let aborted = out.len() - before;
@@ -68,23 +68,25 @@ impl Scheduler {
                 }
             }
         }
-        self.copy_overdue(&mut stragglers.speculative_runs);
+        self.copy_overdue(&mut stragglers.speculative_copies);
         stragglers
     }
 
-    fn begin_speculative_runs(&mut self, now: Time, class: u32, stragglers: &mut Stragglers) {
-        while let Some(straggler) = self.first_straggler(class)
+    fn start_speculative_copies(&mut self, now: Time, class: u32, stragglers: &mut Stragglers) {
+        while let Some(straggler) = self.next_straggler(class)
             && straggler.due <= now
         {
             if self.classes.get(class).spec.needs_permits {
                 if self.count_other_free_children(straggler.task, 1) > 0 {
-                    stragglers.requests.push(self.tasks.get(straggler.task).key);
+                    stragglers
+                        .permit_requests
+                        .push(self.tasks.get(straggler.task).key);
                 }
                 self.extend_limit(class, &straggler);
                 continue;
             }
-            match self.begin_speculative_run(straggler.task) {
-                Some(copy) => stragglers.speculative_runs.push(copy),
+            match self.start_speculative_copy(straggler.task) {
+                Some(copy) => stragglers.speculative_copies.push(copy),
                 None => self.extend_limit(class, &straggler),
             }
         }
@@ -95,13 +97,13 @@ impl Scheduler {
     pub(super) fn count_other_free_children(&mut self, task: u32, limit: usize) -> usize {
         let entry = self.tasks.get(task);
         let class = entry.class;
-        let holder = entry.state.child();
-        // `collect_candidates` identifies the child to skip by its `offering_since` value.
-        let holder = holder.map(|child| self.children.get(child).offering_since);
+        let current_child = entry.state.child();
+        // `collect_candidates` identifies the child to skip by its `offer_period_id` value.
+        let current_child = current_child.map(|child| self.children.get(child).offer_period_id);
         self.update_candidates(class);
         // Collect extra candidates, because foremen that report a full site are removed below.
-        let wanted = limit + self.foremen as usize;
-        self.collect_candidates(class, SlotKind::Running, holder, wanted);
+        let wanted = limit + self.foreman_count as usize;
+        self.collect_candidates(class, SlotKind::Running, current_child, wanted);
         let mut free = std::mem::take(&mut self.candidates);
         free.retain(|child| !self.is_full_site(class, child.number));
         free.truncate(limit);
@@ -165,7 +167,7 @@ impl Scheduler {
         let next_stragglers = self
             .watched_classes
             .iter()
-            .filter_map(|class| self.first_straggler(*class));
+            .filter_map(|class| self.next_straggler(*class));
         let at = next_stragglers.map(|straggler| straggler.due).min()?;
         Some(Deadline {
             at,
@@ -215,7 +217,7 @@ impl Scheduler {
     }
 
     /// Returns the running attempt in a class that will exceed its limit first.
-    fn first_straggler(&self, class: u32) -> Option<Straggler> {
+    fn next_straggler(&self, class: u32) -> Option<Straggler> {
         let class = self.classes.get(class);
         let category = self.categories.get(class.category);
         let mean = category.run_times.mean(SAMPLES_MIN)?;

@@ -19,7 +19,7 @@ impl Scheduler {
     /// that have the same largest input.
     pub(super) fn group_new_tasks(&mut self, task_inputs: &dyn TaskInputs) {
         let mut inputs = Vec::new();
-        for task in self.file_groups.take_new() {
+        for task in self.file_groups.take_uninspected() {
             let entry = self.tasks.get(task);
             let SchedulingState::Ready { position, .. } = entry.state else {
                 continue;
@@ -32,61 +32,56 @@ impl Scheduler {
             task_inputs.for_each_input(entry.key, &mut |file| inputs.push(file));
             let priority = std::cmp::Reverse(class.spec.policy.priority);
             self.file_groups
-                .add(task, position, class.person, priority, &inputs);
+                .add(task, position, class.submitter_share, priority, &inputs);
         }
     }
 
     /// Returns a waiting task that suits `child` better than the head of the class's queue.
     pub(super) fn better_suited(
         &mut self,
-        number: u32,
-        first: u32,
+        head_class: u32,
+        head: u32,
         child: u32,
         kind: SlotKind,
     ) -> Option<u32> {
         let skips_max = HEAD_SKIPS_MAX.max(2 * self.children.placeable());
-        let has_affinity = self.affinities.contains_key(&self.tasks.get(first).key);
-        if has_affinity || u64::from(self.classes.get(number).head_skip_count) >= skips_max {
+        let has_affinity = self.affinities.contains_key(&self.tasks.get(head).key);
+        if has_affinity || u64::from(self.classes.get(head_class).head_skip_count) >= skips_max {
             return None;
         }
-        let better = match self.classes.get(number).spec.policy.algorithm {
-            Algorithm::CachedFiles => self.task_with_files(first, child),
-            Algorithm::PreferredHosts => self.first_of_better_class(number, |sched, class| {
+        let better = match self.classes.get(head_class).spec.policy.algorithm {
+            Algorithm::CachedFiles => self.task_with_files(head, child),
+            Algorithm::PreferredHosts => self.first_of_better_class(head_class, |sched, class| {
                 let preferred = &sched.classes.get(class).spec.policy.preferred;
                 sched.children.get(child).preference(preferred) as u64
             }),
-            Algorithm::FastestTime => self.first_of_better_class(number, |sched, class| {
+            Algorithm::FastestTime => self.first_of_better_class(head_class, |sched, class| {
                 sched.relative_run_time(class, child)
             }),
             Algorithm::FirstCome | Algorithm::Random | Algorithm::WorstFit => None,
         };
         let better = better.filter(|task| {
-            *task != first
+            *task != head
                 && !self.goes_last(*task)
                 && self.may_take_out_of_order(*task, child, kind)
         })?;
-        self.classes.get_mut(number).head_skip_count += 1;
+        self.classes.get_mut(head_class).head_skip_count += 1;
         Some(better)
     }
 
     /// Returns a task whose largest input the child has. Otherwise picks from the file group with
     /// the most waiting tasks per leased task. Returns `None` if the child is a worker that already
     /// has the head task's largest input.
-    fn task_with_files(&mut self, first: u32, child: u32) -> Option<u32> {
-        let first_group = self.file_groups.key_of(first)?;
+    fn task_with_files(&mut self, head: u32, child: u32) -> Option<u32> {
+        let head_group = self.file_groups.key_of(head)?;
         let groups = &self.file_groups;
-        let group = |file: u64| {
-            groups.get(&GroupKey {
-                file,
-                ..first_group
-            })
-        };
+        let group = |file: u64| groups.get(&GroupKey { file, ..head_group });
         let has_waiting_task = |file: u64| group(file).is_some_and(|group| group.first().is_some());
         let child = self.children.get_mut(child);
         let file = match child.kind {
             ChildKind::Worker => {
                 let mut child_files = child.files.latest(FILES_COMPARED_MAX);
-                if child_files.any(|file| file == first_group.file) {
+                if child_files.any(|file| file == head_group.file) {
                     return None;
                 }
                 let child_files = child.files.latest(FILES_COMPARED_MAX);
@@ -101,7 +96,7 @@ impl Scheduler {
             }
         };
         let found = file.and_then(group);
-        found.or_else(|| groups.least_served(first_group))?.first()
+        found.or_else(|| groups.least_served(head_group))?.first()
     }
 
     /// Scores the head task's class and the next few classes, where a lower score is better. If
@@ -109,18 +104,18 @@ impl Scheduler {
     /// and algorithm are compared.
     fn first_of_better_class(
         &self,
-        number: u32,
-        measure: impl Fn(&Self, u32) -> u64,
+        head_class: u32,
+        score: impl Fn(&Self, u32) -> u64,
     ) -> Option<u32> {
-        let rank = self.rank(number)?;
-        let algorithm = self.classes.get(number).spec.policy.algorithm;
+        let rank = self.rank(head_class)?;
+        let algorithm = self.classes.get(head_class).spec.policy.algorithm;
         let rivals = self.order.followers(rank).take(CLASSES_COMPARED_MAX);
         let rivals = rivals.map(|rank| rank.class);
         let rivals =
             rivals.filter(|class| self.classes.get(*class).spec.policy.algorithm == algorithm);
-        let measured = rivals.map(|class| (measure(self, class), class));
-        let (best_score, class) = measured.min_by_key(|(measure, _)| *measure)?;
-        (best_score < measure(self, number)).then(|| self.classes.get(class).queue.first)
+        let scored = rivals.map(|class| (score(self, class), class));
+        let (best_score, class) = scored.min_by_key(|(score, _)| *score)?;
+        (best_score < score(self, head_class)).then(|| self.classes.get(class).queue.first)
     }
 
     /// Returns a class's run time on `child` relative to its overall run time, in thousandths.
@@ -146,10 +141,10 @@ impl Scheduler {
             joined: entry.join_order,
             number: child,
         };
-        // `avoid` identifies a child that the task should not go to, by its `offering_since` value.
-        avoid != Some(entry.offering_since)
+        // `avoid` identifies a child that the task should not go to, by its `offer_period_id` value.
+        avoid != Some(entry.offer_period_id)
             && self.could_run_task(task, child.number)
-            && self.limit_of(class).is_none()
+            && self.blocking_limit(class).is_none()
             && self.has_slot(class, child, kind)
     }
 }

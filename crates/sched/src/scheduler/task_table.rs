@@ -34,7 +34,7 @@ pub(super) enum SchedulingState {
     /// Waiting in its class's queue, which is sorted by `position`.
     Ready {
         position: u64,
-        /// A child that the task should not go to, identified by that child's `offering_since`
+        /// A child that the task should not go to, identified by that child's `offer_period_id`
         /// field.
         avoid: Option<NonZeroU32>,
     },
@@ -90,19 +90,19 @@ impl TaskList {
 pub(super) struct TaskTable {
     tasks: Vec<Task>,
     /// The head of the free list, which is linked through `next`.
-    free: u32,
+    first_free: u32,
     len: usize,
     /// An open-addressing hash table of task numbers; its length is a power of two.
-    table: Vec<u32>,
+    buckets: Vec<u32>,
 }
 
 impl TaskTable {
     pub fn new() -> Self {
         Self {
             tasks: Vec::new(),
-            free: NO_TASK,
+            first_free: NO_TASK,
             len: 0,
-            table: vec![NO_TASK; TABLE_MIN],
+            buckets: vec![NO_TASK; BUCKETS_MIN],
         }
     }
 
@@ -118,18 +118,18 @@ impl TaskTable {
     pub fn find(&self, key: TaskKey) -> Option<u32> {
         let mut bucket = self.first_probe(key);
         loop {
-            match self.table[bucket] {
+            match self.buckets[bucket] {
                 NO_TASK => return None,
                 task if self.tasks[task as usize].key == key => return Some(task),
-                _another => bucket = (bucket + 1) & (self.table.len() - 1),
+                _another => bucket = (bucket + 1) & (self.buckets.len() - 1),
             }
         }
     }
 
     /// Adds a task without linking it into a list, and returns its number. The key must be new.
     pub fn insert(&mut self, key: TaskKey, class: u32, state: SchedulingState) -> u32 {
-        if (self.len + 1) * 4 > self.table.len() * 3 {
-            self.rehash(self.table.len() * 2);
+        if (self.len + 1) * 4 > self.buckets.len() * 3 {
+            self.rehash(self.buckets.len() * 2);
         }
         let task = Task {
             key,
@@ -138,36 +138,36 @@ impl TaskTable {
             previous: NO_TASK,
             next: NO_TASK,
         };
-        let number = if self.free == NO_TASK {
+        let number = if self.first_free == NO_TASK {
             self.tasks.push(task);
             (self.tasks.len() - 1) as u32
         } else {
-            let number = self.free;
-            self.free = self.tasks[number as usize].next;
+            let number = self.first_free;
+            self.first_free = self.tasks[number as usize].next;
             self.tasks[number as usize] = task;
             number
         };
         self.len += 1;
-        self.add_to_table(number);
+        self.add_to_buckets(number);
         number
     }
 
     /// Changes the key of a task. The new key must not be in the table.
     pub fn rename(&mut self, task: u32, key: TaskKey) {
-        self.remove_from_table(task);
+        self.remove_from_buckets(task);
         self.get_mut(task).key = key;
-        self.add_to_table(task);
+        self.add_to_buckets(task);
     }
 
     /// Removes a task, which must have been unlinked.
     pub fn remove(&mut self, task: u32) {
-        self.remove_from_table(task);
+        self.remove_from_buckets(task);
         let entry = &mut self.tasks[task as usize];
         entry.state = SchedulingState::Free;
-        entry.next = self.free;
-        self.free = task;
+        entry.next = self.first_free;
+        self.first_free = task;
         self.len -= 1;
-        if self.len == 0 && self.table.len() > TABLE_MIN {
+        if self.len == 0 && self.buckets.len() > BUCKETS_MIN {
             *self = Self::new();
         }
     }
@@ -253,7 +253,7 @@ impl TaskTable {
             }
         }
         assert_eq!(len, self.len, "tasks are counted");
-        let listed = self.table.iter().filter(|task| **task != NO_TASK).count();
+        let listed = self.buckets.iter().filter(|task| **task != NO_TASK).count();
         assert_eq!(listed, len, "the table lists every task once");
     }
 
@@ -261,44 +261,44 @@ impl TaskTable {
     fn first_probe(&self, key: TaskKey) -> usize {
         let mut hasher = FxHasher::default();
         key.hash(&mut hasher);
-        hasher.finish() as usize & (self.table.len() - 1)
+        hasher.finish() as usize & (self.buckets.len() - 1)
     }
 
-    fn add_to_table(&mut self, task: u32) {
+    fn add_to_buckets(&mut self, task: u32) {
         let mut bucket = self.first_probe(self.get(task).key);
-        while self.table[bucket] != NO_TASK {
-            bucket = (bucket + 1) & (self.table.len() - 1);
+        while self.buckets[bucket] != NO_TASK {
+            bucket = (bucket + 1) & (self.buckets.len() - 1);
         }
-        self.table[bucket] = task;
+        self.buckets[bucket] = task;
     }
 
     /// Takes `task` out of the hash table and closes the gap, so that no tombstones are needed.
-    fn remove_from_table(&mut self, task: u32) {
-        let mask = self.table.len() - 1;
+    fn remove_from_buckets(&mut self, task: u32) {
+        let mask = self.buckets.len() - 1;
         let mut gap = self.first_probe(self.get(task).key);
-        while self.table[gap] != task {
+        while self.buckets[gap] != task {
             gap = (gap + 1) & mask;
         }
         let mut bucket = (gap + 1) & mask;
-        while self.table[bucket] != NO_TASK {
-            let first_probe = self.first_probe(self.get(self.table[bucket]).key);
+        while self.buckets[bucket] != NO_TASK {
+            let first_probe = self.first_probe(self.get(self.buckets[bucket]).key);
             // Move an entry back into the gap if its probe sequence starts at or before the gap.
             if bucket.wrapping_sub(first_probe) & mask >= bucket.wrapping_sub(gap) & mask {
-                self.table[gap] = self.table[bucket];
+                self.buckets[gap] = self.buckets[bucket];
                 gap = bucket;
             }
             bucket = (bucket + 1) & mask;
         }
-        self.table[gap] = NO_TASK;
+        self.buckets[gap] = NO_TASK;
     }
 
     fn rehash(&mut self, length: usize) {
-        let old = std::mem::replace(&mut self.table, vec![NO_TASK; length]);
+        let old = std::mem::replace(&mut self.buckets, vec![NO_TASK; length]);
         for task in old.into_iter().filter(|task| *task != NO_TASK) {
-            self.add_to_table(task);
+            self.add_to_buckets(task);
         }
     }
 }
 
 /// The minimum length of the hash table. A larger table is freed when the last task is removed.
-const TABLE_MIN: usize = 1 << 10;
+const BUCKETS_MIN: usize = 1 << 10;

@@ -64,7 +64,7 @@ enum Learning {
 struct World {
     sched: Scheduler,
     learning: Learning,
-    random: u64,
+    rng_state: u64,
     now: Time,
     classes: Vec<(ClassId, Resources)>,
     /// Each child's workers, as `(shape, number of workers)`.
@@ -94,7 +94,7 @@ impl World {
         let mut world = Self {
             sched: Scheduler::new(seed),
             learning,
-            random: seed,
+            rng_state: seed,
             now: Time(1),
             classes: Vec::new(),
             shapes: BTreeMap::new(),
@@ -149,11 +149,11 @@ impl World {
     /// Returns a random number below `n`. The generator differs from the scheduler's, so that the
     /// two cannot correlate.
     fn random_below(&mut self, n: u64) -> u64 {
-        self.random = self
-            .random
+        self.rng_state = self
+            .rng_state
             .wrapping_mul(6_364_136_223_846_793_005)
             .wrapping_add(1_442_695_040_888_963_407);
-        (self.random >> 33) % n
+        (self.rng_state >> 33) % n
     }
 
     fn step(&mut self) {
@@ -161,12 +161,12 @@ impl World {
         self.now = self.now + Span(pause);
         match self.random_below(12) {
             0 => self.join(),
-            1 => self.offer(),
+            1 => self.offer_random_shapes(),
             2 => self.pause_or_resume(),
             3 if self.random_below(3) == 0 => self.leave(),
             3..=5 => (0..10).for_each(|_| self.submit()),
             6 => self.adopt(),
-            7 => self.stragglers(),
+            7 => self.handle_stragglers(),
             8 | 9 => (0..5).for_each(|_| self.end_random_lease()),
             _ => drop(self.place()),
         }
@@ -194,19 +194,19 @@ impl World {
         self.shapes.keys().nth(n).copied()
     }
 
-    fn offer(&mut self) {
+    fn offer_random_shapes(&mut self) {
         let Some(child) = self.random_child() else {
             return;
         };
         if self.learning == Learning::No && !self.shapes[&child].is_empty() {
             return;
         }
-        let kinds = if child.0 % 4 == 3 { 3 } else { 1 };
+        let shape_count = if child.0 % 4 == 3 { 3 } else { 1 };
         let mut shapes = Vec::new();
-        for _ in 0..kinds {
+        for _ in 0..shape_count {
             let mut shape = Resources::cores(1 + self.random_below(8) as u32);
             shape.memory_bytes = self.random_below(6);
-            let count = if kinds == 1 {
+            let count = if shape_count == 1 {
                 1
             } else {
                 self.random_below(4) as u32
@@ -245,7 +245,7 @@ impl World {
             "removing a child returns exactly its leased tasks"
         );
         for key in held {
-            if !self.continue_with_speculative_run(key) {
+            if !self.continue_with_copy(key) {
                 self.requeue(key, Some(child));
             }
         }
@@ -290,7 +290,7 @@ impl World {
         self.leased.insert(key, (class, child));
     }
 
-    fn continue_with_speculative_run(&mut self, key: TaskKey) -> bool {
+    fn continue_with_copy(&mut self, key: TaskKey) -> bool {
         let copy = self.sched.end_original_lease(key);
         if let (Some(copy), Some((_, child))) = (copy, self.leased.get_mut(&key)) {
             *child = copy;
@@ -298,13 +298,13 @@ impl World {
         copy.is_some()
     }
 
-    fn stragglers(&mut self) {
+    fn handle_stragglers(&mut self) {
         // Handle the other timers first, as a master's event loop does.
         self.sched.advance_drains(self.now);
         while self.place() == PlacementProgress::BudgetSpent {}
         let late = self.sched.take_stragglers(self.now);
-        let found = late.aborted.len() + late.speculative_runs.len();
-        for copy in late.speculative_runs {
+        let found = late.aborted.len() + late.speculative_copies.len();
+        for copy in late.speculative_copies {
             let holder = self.leased[&copy.key].1;
             assert_ne!(holder, copy.child, "the copy runs on another child");
             assert_eq!(self.sched.speculative_child_of(copy.key), Some(copy.child));
@@ -332,8 +332,8 @@ impl World {
         };
         if self.sched.speculative_child_of(key).is_some() {
             match self.random_below(2) {
-                0 => assert!(self.sched.end_speculative_run(key).is_some()),
-                _ => assert!(self.continue_with_speculative_run(key)),
+                0 => assert!(self.sched.end_speculative_copy(key).is_some()),
+                _ => assert!(self.continue_with_copy(key)),
             }
             return;
         }

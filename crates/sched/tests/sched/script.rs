@@ -6,26 +6,36 @@
 //! `t1 -> w`.
 //!
 //! A child is a worker or foreman, and a shape is one worker's resources. Counted resources are
-//! named amounts, such as licences. The option `twice` allows a speculative copy of a slow task.
-//! `second lost` ends that copy, and `second first` ends the original attempt. `fault` ends an
-//! attempt with a host fault. `stranded` lists the queued tasks that no child can run.
+//! named amounts, such as licences. A shape is written `cores=4[,memory=8][,gpus=1]`, and the suffix
+//! `*16` stands for 16 such workers. `t1..t9` is a range of tasks.
 //!
-//! The commands are:
+//! | command | effect |
+//! |---|---|
+//! | `child NAME [foreman] [host=H] [site=S] SHAPE... [has=port:4]` | adds a child; `has` gives its first shape counted resources |
+//! | `offer CHILD SHAPE...` | replaces the child's shapes |
+//! | `pause CHILD`, `resume CHILD` | pauses or resumes the child |
+//! | `leave CHILD` | removes the child and prints its leases |
+//! | `project licence:2` | sets the project's counted resources |
+//! | `task TASKS [SHAPE] [OPTION...]` | queues tasks |
+//! | `retry TASK [avoid=CHILD]` | queues the task again, at its original position |
+//! | `adopt TASK CHILD` | records that the child already runs the task |
+//! | `forget TASK` | removes the task and prints its child |
+//! | `started TASK...`, `lost TASK...`, `ran TASKS 100ms` | reports a start, a loss or a run time |
+//! | `done TASK`, `failed TASK`, `fault TASK` | reports a success, a failure or a host fault, which counts for the child's health |
+//! | `second lost TASK` | ends the speculative copy; the original continues |
+//! | `second first TASK` | ends the original; the speculative copy continues |
+//! | `after 10s` | advances the time |
+//! | `weight OWNER 3` | sets a master's fair-share weight |
+//! | `release` | ends quarantines |
+//! | `place [BUDGET]` | runs a scheduling pass and prints the new leases |
+//! | `stranded` | prints the queued tasks that no child can run |
+//! | `leases CHILD`, `held CHILD` | prints the child's leases, or their number |
+//! | `stragglers`, `deadline`, `counts`, `why TASK` | prints the scheduler's answer to that query |
 //!
-//! ```text
-//! child NAME [foreman] [host=H] [site=S] SHAPE ...   joins and offers; SHAPE is cores=4[,memory=8][,gpus=1][*16]
-//! offer NAME SHAPE ...                               replaces what it offers
-//! pause NAME | resume NAME | leave NAME (shows what it held)
-//! task NAME[..NAME] [SHAPE] [category=C] [priority=P] [algorithm=A] [preferred=H,S] [abort=150] [in=a:10,b:20] [at_most=2] [owner=2] [twice]
-//!     [share=250] [needs=port:2] [of_project=licence:1] [by=P]   thousandths of a GPU, counted resources, the submitter
-//! child ... has=port:4 | project licence:2             the counted resources of its first shape, and of the project
-//! retry NAME [avoid=CHILD]                           the task again, at the place of its number
-//! adopt NAME CHILD | forget NAME (shows its child) | started NAME ... | lost NAME ... | ran NAME[..NAME] 100ms
-//! second lost NAME | second first NAME                one of two runs ends, and the other goes on: the second, or the first
-//! done NAME | failed NAME | fault NAME                 ended, which may change the health of its child
-//! after 10s | weight OWNER 3 | release               time passes; a master's weight changes; quarantines end
-//! place [BUDGET] | stranded | stragglers | deadline | counts | leases CHILD | held CHILD (how many) | why NAME
-//! ```
+//! The options of `task` are `category=C`, `priority=P`, `algorithm=A`, `preferred=H,S`, `abort=150`,
+//! `in=a:10,b:20` (inputs and their sizes), `at_most=2`, `owner=2` (the master), `by=P` (the
+//! submitter), `twice` (allows a speculative copy), `share=250` (thousandths of a GPU), and the counted
+//! resources `needs=port:2` and `of_project=licence:1`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -144,11 +154,11 @@ impl World {
             }
             "lost" => self.for_each_task(&args, |world, key| world.sched.remove(key)),
             "ran" => {
-                let wall = span(args[1]);
+                let wall = parse_duration(args[1]);
                 self.for_each_task(&args[..1], |world, key| world.sched.complete(key, wall));
             }
             "after" => {
-                self.now = self.now + span(args[0]);
+                self.now = self.now + parse_duration(args[0]);
                 self.sched.advance_drains(self.now);
             }
             "weight" => {
@@ -176,7 +186,7 @@ impl World {
             }
             "stragglers" => {
                 let late = self.sched.take_stragglers(self.now);
-                let speculative_runs = late.speculative_runs.iter();
+                let speculative_runs = late.speculative_copies.iter();
                 let speculative_runs = speculative_runs
                     .map(|run| format!("{} too", self.format_placement(run.key, run.child)));
                 let aborted = late.aborted.iter();
@@ -185,7 +195,7 @@ impl World {
             }
             "done" | "failed" | "fault" => self.end_attempt(verb, args[0]),
             "second" => {
-                self.end_run(args[0], args[1]);
+                self.end_copy_or_original(args[0], args[1]);
                 Vec::new()
             }
             "release" => {
@@ -249,9 +259,9 @@ impl World {
 
     /// Runs the `second` command on a task that has a speculative copy. `lost` ends the copy, and
     /// `first` ends the original attempt.
-    fn end_run(&mut self, ended: &str, name: &str) {
+    fn end_copy_or_original(&mut self, ended: &str, name: &str) {
         let other = match ended {
-            "lost" => self.sched.end_speculative_run(self.key(name)),
+            "lost" => self.sched.end_speculative_copy(self.key(name)),
             _ => self.sched.end_original_lease(self.key(name)),
         };
         assert!(other.is_some(), "{name} has a speculative copy");
@@ -338,7 +348,7 @@ impl World {
             start_interval: None,
             template: None,
         });
-        for name in range(names) {
+        for name in expand_names(names) {
             self.tasks.push((name.clone(), class));
             let key = self.key(&name);
             let inputs = value("in=")
@@ -360,7 +370,7 @@ impl World {
     }
 
     fn for_each_task(&mut self, args: &[&str], mut act: impl FnMut(&mut Self, TaskKey)) {
-        for name in args.iter().flat_map(|arg| range(arg)) {
+        for name in args.iter().flat_map(|arg| expand_names(arg)) {
             let key = self.key(&name);
             act(self, key);
         }
@@ -409,7 +419,7 @@ fn result(result: Result<(), Failure>) -> RunResult {
 }
 
 /// Expands `t3..t5` to `t3`, `t4` and `t5`.
-fn range(names: &str) -> Vec<String> {
+fn expand_names(names: &str) -> Vec<String> {
     let Some((first, last)) = names.split_once("..") else {
         return vec![names.to_owned()];
     };
@@ -461,7 +471,7 @@ fn file(arg: &str) -> FileRef {
     }
 }
 
-fn span(arg: &str) -> Span {
+fn parse_duration(arg: &str) -> Span {
     for (unit, us) in [("us", 1), ("ms", 1_000), ("s", 1_000_000)] {
         if let Some(n) = arg.strip_suffix(unit).and_then(|n| n.parse::<u64>().ok()) {
             return Span(n * us);

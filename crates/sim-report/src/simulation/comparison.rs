@@ -31,7 +31,7 @@ pub struct Side {
 
 impl Side {
     /// The report of the first seed.
-    fn report(&self) -> &Value {
+    fn first_report(&self) -> &Value {
         self.runs.first().unwrap_or(&Value::Null)
     }
 }
@@ -55,11 +55,12 @@ impl Comparison {
 
     /// Returns one line of JSON with the schema `muster.sim.compare/1`.
     ///
-    /// The key `figures` lists the metrics. Each has every side's mean, half the width of its 95 %
+    /// The key `metric_rows` lists the metrics. Each has every side's mean, half the width of its 95 %
     /// confidence interval, and its ratio to the first side. Missing values are null. The key `set`
     /// holds a side's `--set` overrides.
     pub fn json(&self) -> String {
-        let field = |side: &Side, key: &str| side.report().get(key).cloned().unwrap_or_default();
+        let field =
+            |side: &Side, key: &str| side.first_report().get(key).cloned().unwrap_or_default();
         let sides = self.sides.iter().map(|side| {
             json!({
                 "name": side.name,
@@ -70,7 +71,7 @@ impl Comparison {
                 "trace_hash": field(side, "trace_hash"),
             })
         });
-        let figures = self.metrics.iter().map(|metric| {
+        let metric_rows = self.metrics.iter().map(|metric| {
             let estimates = self.sides.iter().map(|side| metric.estimate(&side.runs));
             let estimates: Vec<Option<Estimate>> = estimates.collect();
             let values = estimates
@@ -92,7 +93,7 @@ impl Comparison {
         let line = json!({
             "schema": Self::SCHEMA,
             "sides": sides.collect::<Vec<_>>(),
-            "figures": figures.collect::<Vec<_>>(),
+            "figures": metric_rows.collect::<Vec<_>>(),
         });
         line.to_string()
     }
@@ -127,8 +128,8 @@ impl Comparison {
         };
         let (unit_s, unit) = amounts::time_unit(self.largest_mean(&metrics::makespan()));
         let makespan = self.bars(&metrics::makespan(), unit_s, unit);
-        let messages = self.bars(&metrics::top_messages(), 1e3, "thousands of messages");
-        let bytes = self.bars(&metrics::top_bytes(), 1e6, "MB");
+        let messages = self.bars(&metrics::master_messages(), 1e3, "thousands of messages");
+        let bytes = self.bars(&metrics::master_bytes(), 1e6, "MB");
         let cpu_load = self.bars(&metrics::master_load(), 0.01, "% of a CPU core");
         page(
             &title,
@@ -213,7 +214,7 @@ impl Comparison {
     fn bottlenecks(&self) -> Table {
         let mut table = Table::new("Bottlenecks", ["side", "bottleneck", "CPU and disk costs"]);
         for side in &self.sides {
-            let costs = if side.report()["has_costs"] == true {
+            let costs = if side.first_report()["has_costs"] == true {
                 "counted"
             } else {
                 "left out"
@@ -228,11 +229,11 @@ impl Comparison {
     }
 
     fn largest_mean(&self, metric: &Metric) -> f64 {
-        let figures = self
+        let estimates = self
             .sides
             .iter()
             .filter_map(|side| metric.estimate(&side.runs));
-        let means = figures.map(|estimate| estimate.mean);
+        let means = estimates.map(|estimate| estimate.mean);
         means.fold(0.0, f64::max)
     }
 
@@ -261,7 +262,7 @@ impl Comparison {
     fn core_time(&self) -> StackedBarChart {
         let rows = self.sides.iter().map(|side| {
             let days = |part: &str| {
-                let days = side.report().pointer(&format!("/core_days/{part}"));
+                let days = side.first_report().pointer(&format!("/core_days/{part}"));
                 days.and_then(Value::as_f64).unwrap_or(0.0)
             };
             StackedBar {
@@ -285,7 +286,10 @@ impl Comparison {
         let number_field =
             |point: &Value, key: &str| point.get(key).and_then(Value::as_f64).unwrap_or(0.0);
         let points = |side: &Side| -> Vec<(f64, f64)> {
-            let timeline = side.report().get("timeline").and_then(Value::as_array);
+            let timeline = side
+                .first_report()
+                .get("timeline")
+                .and_then(Value::as_array);
             let points = timeline.into_iter().flatten();
             points
                 .map(|point| (number_field(point, "at_s"), number_field(point, "received")))

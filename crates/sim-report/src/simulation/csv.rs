@@ -132,7 +132,7 @@ fn run_times(report: &RunReport) -> String {
 /// A scenario can reproduce a real system whose results were published. Each entry of
 /// `report.claims` pairs one `published` value with the simulated value, which is called `emerged`.
 fn key_results(report: &RunReport) -> String {
-    let mut names: Vec<&str> = tables::KEY_FIGURES.iter().map(|(name, _)| *name).collect();
+    let mut names: Vec<&str> = tables::KEY_RESULTS.iter().map(|(name, _)| *name).collect();
     for claim in &report.claims {
         if !names.contains(&claim.name.as_str()) {
             names.push(&claim.name);

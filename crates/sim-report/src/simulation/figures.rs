@@ -53,7 +53,7 @@ pub fn workers(report: &RunReport) -> Panels {
                 .collect::<Vec<_>>()
                 .join(", "),
             amounts::count(peak_workers),
-            letters_note(report),
+            events_note(report),
         ),
         x_title: format!("{unit} since the start"),
         panels: vec![Panel {
@@ -89,7 +89,7 @@ pub fn tasks(report: &RunReport) -> Panels {
             "Above: running attempts. Below: attempts assigned and results received so far; in the end {} and {}.{}",
             amounts::count(report.assigned),
             amounts::count(report.received),
-            letters_note(report),
+            events_note(report),
         ),
         x_title: format!("{unit} since the start"),
         panels: vec![
@@ -124,7 +124,7 @@ pub fn run_times(report: &RunReport) -> Panels {
     // `abort_lines` maps each task category to its fast-abort threshold in seconds.
     let thresholds = report.abort_lines.iter();
     let (drawn, off_chart): (Vec<_>, Vec<_>) =
-        thresholds.partition(|(_, threshold_s)| **threshold_s <= DRAWN_THRESHOLD_MAX * longest_s);
+        thresholds.partition(|(_, threshold_s)| **threshold_s <= THRESHOLD_RATIO_MAX * longest_s);
     let marks = drawn
         .iter()
         .enumerate()
@@ -142,7 +142,7 @@ pub fn run_times(report: &RunReport) -> Panels {
             )
         })
         .collect();
-    let letters = match (drawn.is_empty(), off_chart.is_empty()) {
+    let threshold_note = match (drawn.is_empty(), off_chart.is_empty()) {
         (false, _) => " A letter marks where an attempt is aborted as a straggler.",
         (true, false) => "",
         (true, true) => " No attempt is aborted as a straggler, because fast abort is off.",
@@ -150,7 +150,7 @@ pub fn run_times(report: &RunReport) -> Panels {
     Panels {
         title: "Run times of received results.".to_owned(),
         description: format!(
-            "Number of attempts by run time; average {} min, standard deviation {} min.{letters}{off_chart}",
+            "Number of attempts by run time; average {} min, standard deviation {} min.{threshold_note}{off_chart}",
             amounts::number(report.execution_minutes.mean),
             amounts::number(report.execution_minutes.sd),
         ),
@@ -176,7 +176,7 @@ fn describe_abort_threshold(category: &str, threshold_s: f64) -> String {
 
 /// A fast-abort threshold beyond this multiple of the longest run time is mentioned in the caption
 /// instead of drawn.
-const DRAWN_THRESHOLD_MAX: f64 = 2.0;
+const THRESHOLD_RATIO_MAX: f64 = 2.0;
 
 /// Charts core time as busy, lost and idle.
 pub fn core_time(report: &RunReport) -> StackedBarChart {
@@ -282,7 +282,7 @@ pub fn latency(report: &RunReport) -> PercentileChart {
         description: "Time between the stages of an attempt. The scale is logarithmic: each grid line is a factor of ten."
             .to_owned(),
         x_title: "seconds".to_owned(),
-        names: names.map(str::to_owned).to_vec(),
+        percentile_names: names.map(str::to_owned).to_vec(),
         rows: rows.collect(),
     }
 }
@@ -313,7 +313,7 @@ pub fn event_marks(report: &RunReport) -> Vec<EventMark> {
     let (unit_s, _) = amounts::time_unit(timeline_length_s(report));
     let mut marks: Vec<EventMark> = Vec::new();
     for event in &report.marks {
-        let next = letter(marks.len());
+        let next_letter = letter(marks.len());
         let at = event.at_s as f64 / unit_s;
         match marks.last_mut() {
             Some(last) if last.at == at && last.label == event.label => {
@@ -322,7 +322,7 @@ pub fn event_marks(report: &RunReport) -> Vec<EventMark> {
             _ => marks.push(EventMark {
                 at,
                 label: if event.label.is_empty() {
-                    next
+                    next_letter
                 } else {
                     event.label.clone()
                 },
@@ -333,7 +333,7 @@ pub fn event_marks(report: &RunReport) -> Vec<EventMark> {
     marks
 }
 
-fn letters_note(report: &RunReport) -> &'static str {
+fn events_note(report: &RunReport) -> &'static str {
     if report.marks.is_empty() {
         ""
     } else {
@@ -436,9 +436,9 @@ mod tests {
     fn events_are_lettered_and_duplicates_merged() {
         let mut report = fixture::report();
         // The fixture has three events. Add a fourth with the same time and label as the second.
-        let mut same = report.marks[1].clone();
-        same.what = "40 in the cloud".to_owned();
-        report.marks.insert(2, same);
+        let mut duplicate = report.marks[1].clone();
+        duplicate.what = "40 in the cloud".to_owned();
+        report.marks.insert(2, duplicate);
         let marks = event_marks(&report);
         let labels: Vec<&str> = marks.iter().map(|mark| mark.label.as_str()).collect();
         assert_eq!(labels, ["A", "B", "C"]);

@@ -69,10 +69,10 @@ pub fn report() -> RunReport {
         pool_times: Vec::new(),
         marks: marks(),
         tasks: Vec::new(),
-        run_times: (1..=40).map(bar).collect(),
+        run_times: (1..=40).map(run_time_bin).collect(),
         // Attempts in the task category `md` are aborted as too slow after 15,000 s.
         abort_lines: BTreeMap::from([("md".to_owned(), 15_000.0)]),
-        claims: claims(),
+        claims: published_figures(),
         events: 3_000_000,
         inputs: 4_000_000,
         wall_s: 12.5,
@@ -176,7 +176,7 @@ fn marks() -> Vec<Mark> {
 }
 
 /// Returns bin `n` of the run time histogram. Each bin is 10 minutes wide.
-fn bar(n: u64) -> Bar {
+fn run_time_bin(n: u64) -> Bar {
     Bar {
         to_s: n * 600,
         count: 7000 * n / (1 + n * n / 20),
@@ -184,7 +184,7 @@ fn bar(n: u64) -> Bar {
 }
 
 /// Returns values published for a real system, each with the simulated value (`emerged`).
-fn claims() -> Vec<PublishedFigure> {
+fn published_figures() -> Vec<PublishedFigure> {
     let claim = |name: &str, published, emerged| PublishedFigure {
         name: name.to_owned(),
         published,

@@ -161,17 +161,17 @@ pub fn goodput() -> Metric {
 }
 
 /// The messages that masters sent and received.
-pub fn top_messages() -> Metric {
+pub fn master_messages() -> Metric {
     Metric::new("/top/messages", "Messages at the top", Unit::Count)
 }
 
 /// The bytes that masters sent and received.
-pub fn top_bytes() -> Metric {
+pub fn master_bytes() -> Metric {
     Metric::new("/top/bytes", "Bytes at the top", Unit::Bytes)
 }
 
 /// The CPU time of the masters' state machines.
-pub fn top_processor_time() -> Metric {
+pub fn master_cpu_time() -> Metric {
     Metric::new(
         "/top/brain_s",
         "Time to simulate the masters",
@@ -214,7 +214,7 @@ pub fn sweep_metrics(reports: &[Value]) -> Vec<Metric> {
         Metric::new("/top/messages", "top messages", Unit::Count),
         Metric::new("/top/bytes", "top bytes", Unit::Bytes),
     ];
-    metrics.extend(losses(reports, ""));
+    metrics.extend(loss_metrics(reports, ""));
     metrics
 }
 
@@ -226,7 +226,7 @@ pub fn comparison_metrics(reports: &[Value]) -> Vec<Metric> {
         Metric::new("/received", "Results received", Unit::Count),
         Metric::new("/failed", "Tasks failed", Unit::Count),
     ];
-    metrics.extend(losses(reports, "lost: "));
+    metrics.extend(loss_metrics(reports, "lost: "));
     metrics.extend([
         makespan(),
         Metric::new("/done/p50_s", "Half of the outcomes after", Unit::Seconds),
@@ -249,13 +249,13 @@ pub fn comparison_metrics(reports: &[Value]) -> Vec<Metric> {
         Metric::new("/core_days/busy", "Core days, busy", Unit::Number),
         Metric::new("/core_days/lost", "Core days, lost", Unit::Number),
         Metric::new("/core_days/idle", "Core days, idle", Unit::Number),
-        top_messages(),
-        top_bytes(),
+        master_messages(),
+        master_bytes(),
         Metric::new("/top/inputs", "Inputs at the top", Unit::Count),
-        top_processor_time(),
+        master_cpu_time(),
     ]);
     metrics.extend(scaling_metrics());
-    metrics.extend(hops(reports));
+    metrics.extend(latency_metrics(reports));
     metrics.extend([
         Metric::new("/events", "Events", Unit::Count),
         Metric::new("/wall_s", "Simulated in", Unit::Seconds),
@@ -265,7 +265,7 @@ pub fn comparison_metrics(reports: &[Value]) -> Vec<Metric> {
 }
 
 /// Returns a metric for each cause of loss in any of the reports.
-fn losses(reports: &[Value], label_prefix: &str) -> Vec<Metric> {
+fn loss_metrics(reports: &[Value], label_prefix: &str) -> Vec<Metric> {
     let causes: BTreeSet<&String> = reports
         .iter()
         .filter_map(|report| report.get("losses")?.as_object())
@@ -287,7 +287,7 @@ fn losses(reports: &[Value], label_prefix: &str) -> Vec<Metric> {
 
 /// Returns a median latency metric for each hop (a step such as "lease to start") in any of the
 /// reports.
-fn hops(reports: &[Value]) -> Vec<Metric> {
+fn latency_metrics(reports: &[Value]) -> Vec<Metric> {
     let mut hops: Vec<&str> = Vec::new();
     for report in reports {
         let latency = report.get("latency").and_then(Value::as_array);
@@ -366,9 +366,9 @@ mod tests {
 
     #[test]
     fn runs_are_compared_in_pairs_by_seed_unless_they_are_incomplete() {
-        let runs = |first: u64, makespans_s: [f64; 3]| {
+        let runs = |first_seed: u64, makespans_s: [f64; 3]| {
             Vec::from_iter(
-                (first..)
+                (first_seed..)
                     .zip(makespans_s)
                     .map(|(seed, span)| json!({"seed": seed, "makespan_s": span})),
             )

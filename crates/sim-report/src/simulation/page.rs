@@ -23,7 +23,7 @@ pub fn page(report: &RunReport) -> String {
         section(
             "Results",
             [side_by_side([
-                tables::key_figures(report).html(),
+                tables::key_results_table(report).html(),
                 ledger.table(report.assigned).html(),
             ])],
         ),
@@ -34,7 +34,7 @@ pub fn page(report: &RunReport) -> String {
                 .map(|line| tag("p").text(line))
                 .chain([tables::loads(report).html()]),
         ),
-        groups(report),
+        waiting_section(report),
         workers(report),
         section(
             "Tasks over time",
@@ -64,7 +64,7 @@ pub fn page(report: &RunReport) -> String {
 fn headline_numbers(report: &RunReport) -> Markup {
     let headline = |number: String, what: &str| Headline {
         number,
-        what: what.to_owned(),
+        label: what.to_owned(),
     };
     headlines(&[
         headline(amounts::count(report.assigned), "tasks assigned"),
@@ -115,7 +115,7 @@ fn paragraphs(description: &str) -> Vec<Markup> {
         .collect()
 }
 
-fn groups(report: &RunReport) -> Markup {
+fn waiting_section(report: &RunReport) -> Markup {
     let done = [
         ("half", report.done.p50_s),
         ("95 %", report.done.p95_s),
@@ -135,15 +135,15 @@ fn workers(report: &RunReport) -> Markup {
         [] => Markup::default(),
         events => list_events(events),
     };
-    let hours = tables::pool_times(report);
-    let hours = if hours.rows.is_empty() {
+    let pool_times = tables::pool_times(report);
+    let pool_times = if pool_times.rows.is_empty() {
         Markup::default()
     } else {
-        hours.html()
+        pool_times.html()
     };
     section(
         "Workers over time",
-        [figure.draw("workers").html(), event_legend, hours],
+        [figure.draw("workers").html(), event_legend, pool_times],
     )
 }
 

@@ -34,7 +34,7 @@ pub struct Sweep {
 /// The swept parameter that plots use as their x axis.
 struct SweepAxis {
     /// An index into `Sweep::swept_keys`.
-    key: usize,
+    key_index: usize,
     title: String,
     /// The x value of each setting.
     x_values: Vec<f64>,
@@ -83,14 +83,14 @@ impl Sweep {
         header.extend(["seed", "trace_hash", "bottleneck"].map(str::to_owned));
         let scaling = metrics::scaling_metrics();
         header.extend(scaling.iter().map(Metric::name));
-        let runs = self.rows().flat_map(|(setting, values, reports)| {
-            let runs = values.iter().zip(reports);
-            runs.map(move |(value, report)| (setting, value, report))
+        let runs = self.rows().flat_map(|(setting, json_reports, reports)| {
+            let runs = json_reports.iter().zip(reports);
+            runs.map(move |(json, report)| (setting, json, report))
         });
-        let rows = runs.map(|(setting, value, report)| {
+        let rows = runs.map(|(setting, json, report)| {
             let metric_cell = |metric: &Metric| {
                 metric
-                    .value(value)
+                    .value(json)
                     .map_or(String::new(), |number| number.to_string())
             };
             let provenance = [
@@ -188,7 +188,7 @@ impl Sweep {
             .iter()
             .zip(&self.json_reports)
             .zip(&self.reports);
-        zipped.map(|((setting, values), reports)| (&**setting, &**values, &**reports))
+        zipped.map(|((setting, json_reports), reports)| (&**setting, &**json_reports, &**reports))
     }
 
     /// Returns a setting's value for each of the `swept_keys`.
@@ -206,8 +206,8 @@ impl Sweep {
         let columns = self.swept_keys.iter().cloned().chain(labels);
         let caption = format!("{}; after the bytes, losses by cause", self.title());
         let mut table = Table::new(caption, columns);
-        for (setting, value, _) in self.rows() {
-            let figures = metrics.iter().map(|metric| metric.format(value));
+        for (setting, json_reports, _) in self.rows() {
+            let figures = metrics.iter().map(|metric| metric.format(json_reports));
             table.push(self.swept_values(setting).chain(figures));
         }
         table
@@ -252,7 +252,7 @@ impl Sweep {
             Some((
                 BTreeSet::from_iter(values).len(),
                 SweepAxis {
-                    key,
+                    key_index: key,
                     title,
                     x_values,
                 },
@@ -272,7 +272,7 @@ impl Sweep {
                 .swept_keys
                 .iter()
                 .zip(self.swept_values(setting))
-                .filter(|cell| *cell.0 != self.swept_keys[axis.key]);
+                .filter(|cell| *cell.0 != self.swept_keys[axis.key_index]);
             let name =
                 Vec::from_iter(others.map(|(key, value)| format!("{key}={value}"))).join(", ");
             let estimate = metric
@@ -305,12 +305,12 @@ impl Sweep {
             .map(|metric| metric.label.to_lowercase())
             .chain(["bottleneck".to_owned()]);
         let mut table = Table::new("Scaling", self.swept_keys.iter().cloned().chain(labels));
-        for (setting, values, _) in self.rows() {
-            let figures = metrics.iter().map(|metric| metric.format(values));
+        for (setting, json_reports, _) in self.rows() {
+            let figures = metrics.iter().map(|metric| metric.format(json_reports));
             table.push(
                 self.swept_values(setting)
                     .chain(figures)
-                    .chain([metrics::most_common_bottleneck(values)]),
+                    .chain([metrics::most_common_bottleneck(json_reports)]),
             );
         }
         table

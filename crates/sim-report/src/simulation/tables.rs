@@ -21,9 +21,9 @@ pub(super) fn loss_label(cause: &str) -> String {
 }
 
 /// Tabulates the key results, next to the published values if the scenario has any.
-pub fn key_figures(report: &RunReport) -> Table {
+pub fn key_results_table(report: &RunReport) -> Table {
     let caption = "Key results";
-    let mut rows: Vec<(String, &str)> = KEY_FIGURES
+    let mut rows: Vec<(String, &str)> = KEY_RESULTS
         .iter()
         .map(|(name, label)| ((*label).to_owned(), *name))
         .collect();
@@ -37,7 +37,7 @@ pub fn key_figures(report: &RunReport) -> Table {
     let other_claims = report
         .claims
         .iter()
-        .filter(|claim| KEY_FIGURES.iter().all(|(name, _)| claim.name != *name));
+        .filter(|claim| KEY_RESULTS.iter().all(|(name, _)| claim.name != *name));
     rows.extend(other_claims.map(|claim| (label_from_name(&claim.name), claim.name.as_str())));
     let mut table = Table::new(caption, ["what", "simulated", "published", "ratio"]);
     for (label, name) in rows {
@@ -63,21 +63,21 @@ fn label_from_name(name: &str) -> String {
 
 fn simulated_value(report: &RunReport, name: &str) -> String {
     let claim = report.claims.iter().find(|claim| claim.name == name);
-    let figure = report.figure(name).or(claim.map(|claim| claim.emerged));
-    figure.map_or(amounts::UNKNOWN.to_owned(), format_value)
+    let value = report.figure(name).or(claim.map(|claim| claim.emerged));
+    value.map_or(amounts::UNKNOWN.to_owned(), format_value)
 }
 
 /// Formats a value, without decimals if it is a non-negative integer.
-fn format_value(figure: f64) -> String {
-    if figure.fract() == 0.0 && figure >= 0.0 {
-        amounts::count(figure as u64)
+fn format_value(value: f64) -> String {
+    if value.fract() == 0.0 && value >= 0.0 {
+        amounts::count(value as u64)
     } else {
-        amounts::number(figure)
+        amounts::number(value)
     }
 }
 
 /// The name and display label of each key result.
-pub const KEY_FIGURES: [(&str, &str); 7] = [
+pub const KEY_RESULTS: [(&str, &str); 7] = [
     ("assigned", "Tasks assigned"),
     ("received", "Results received"),
     ("mean_minutes", "Execution time, average (min)"),
@@ -310,13 +310,13 @@ pub fn latency(report: &RunReport) -> Table {
 /// Load of the masters.
 pub fn master_load(report: &RunReport) -> Table {
     let mut table = Table::new("Load of the masters", ["what", "value"]);
-    let top = &report.top;
-    table.push(["messages".to_owned(), amounts::count(top.messages)]);
-    table.push(["bytes".to_owned(), amounts::bytes(top.bytes as f64)]);
-    table.push(["inputs handled".to_owned(), amounts::count(top.inputs)]);
+    let masters = &report.top;
+    table.push(["messages".to_owned(), amounts::count(masters.messages)]);
+    table.push(["bytes".to_owned(), amounts::bytes(masters.bytes as f64)]);
+    table.push(["inputs handled".to_owned(), amounts::count(masters.inputs)]);
     table.push([
         "simulated in".to_owned(),
-        amounts::seconds(top.processing_s),
+        amounts::seconds(masters.processing_s),
     ]);
     table
 }
@@ -412,8 +412,8 @@ Key results
   CPU days                            10 603       3000  3.534
   makespan (s)                     2 592 000  2 592 000  1.000
 ";
-        assert_eq!(key_figures(&report).plain(), expected);
+        assert_eq!(key_results_table(&report).plain(), expected);
         report.claims.clear();
-        assert_eq!(key_figures(&report).columns.len(), 2);
+        assert_eq!(key_results_table(&report).columns.len(), 2);
     }
 }

@@ -9,11 +9,11 @@ use muster_report::table::Table;
 
 /// Returns the report as text, with control characters escaped.
 pub fn text(report: &RunReport) -> String {
-    let ledger = tables::ledger(report);
+    let attempts_by_outcome = tables::ledger(report);
     let parts = [
         heading(report),
-        tables::key_figures(report).plain(),
-        ledger.table(report.assigned).plain(),
+        tables::key_results_table(report).plain(),
+        attempts_by_outcome.table(report.assigned).plain(),
         tables::core_days(report).plain(),
         completion_summary(report),
         scaling_lines(report).join("\n") + "\n",

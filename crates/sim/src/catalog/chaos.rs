@@ -25,7 +25,7 @@ use muster_proto::rng::Rng;
 
 /// Faults are scheduled as wake-ups of a client with this ID. No such client exists.
 const FAULTS_ID: u64 = 2_000;
-const SECOND: u64 = 1_000_000;
+const SECOND_US: u64 = 1_000_000;
 
 /// Event counts of one or more chaos tests.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -52,7 +52,7 @@ pub struct CatalogChaosReport {
 
 /// Whether the target mutant is active.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FaultMode {
+pub enum MutantMode {
     /// The mutant is active, and the test should detect it.
     Injected,
     /// A control run with the same faults but without the mutant, which should pass.
@@ -71,8 +71,8 @@ struct ChaosRun {
 }
 
 impl ChaosRun {
-    fn new(seed: u64, target: CatalogMutant, mode: FaultMode) -> Self {
-        let mutant = if mode == FaultMode::Injected {
+    fn new(seed: u64, target: CatalogMutant, mode: MutantMode) -> Self {
+        let mutant = if mode == MutantMode::Injected {
             target
         } else {
             CatalogMutant::None
@@ -122,7 +122,7 @@ impl ChaosRun {
 
     fn run(&mut self) -> Result<CatalogChaosReport, String> {
         // All phases last longer if the hosts are far apart.
-        let scaled_second = SECOND * self.world.geography.timeout_factor();
+        let scaled_second = SECOND_US * self.world.geography.timeout_factor();
         let formation_deadline = self.world.now + 20 * scaled_second;
         self.run_until(formation_deadline, |run| {
             run.operator.is_membership_complete(&run.world)
@@ -228,9 +228,9 @@ impl ChaosRun {
         if self.is_healed {
             return;
         }
-        let gap = self.rng.between(200, 2_500) * 1_000 * self.world.geography.timeout_factor();
+        let gap_us = self.rng.between(200, 2_500) * 1_000 * self.world.geography.timeout_factor();
         self.world.schedule(
-            self.world.now + gap,
+            self.world.now + gap_us,
             CatalogEvent::Wake { client: FAULTS_ID },
         );
         let host_count = self.world.hosts.len() as u64;
@@ -254,14 +254,14 @@ impl ChaosRun {
         // Choose only among faults that can expose the target mutant: 0-2 crash, 3-4 pause, 5-7
         // partition, 8 lose a disk, 9 replace a replica, 10 kill a majority, 11 change the network
         // and disk conditions.
-        let kinds: &[u64] = match self.target {
+        let fault_kinds: &[u64] = match self.target {
             CatalogMutant::None => &[0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11],
             CatalogMutant::LeaseRead | CatalogMutant::ReferToLeader => &[3, 5],
             CatalogMutant::ForgetMembership => &[0, 5, 9],
             CatalogMutant::AckBeforeSync => &[0, 10, 11],
             CatalogMutant::VoteAfterWipe | CatalogMutant::FoundAfterWipe => &[0, 5, 8],
         };
-        match kinds[self.rng.below(kinds.len() as u64) as usize] {
+        match fault_kinds[self.rng.below(fault_kinds.len() as u64) as usize] {
             0..=2 => {
                 self.report.crashes += 1;
                 let downtime_us = self.rng.between(1, 4_000) * 1_000;
@@ -274,7 +274,7 @@ impl ChaosRun {
             }
             5..=7 => self.partition_host(host, host_count),
             8 => self.lose_disk(host),
-            9 => self.operator.host_to_replace = self.is_membership_safe().then_some(host),
+            9 => self.operator.host_to_replace = self.is_membership_settled().then_some(host),
             10 => self.kill_majority(),
             _ => self.world.conditions = self.draw_conditions(),
         }
@@ -303,10 +303,10 @@ impl ChaosRun {
             .filter(|other| *other != host && (!is_single_link || *other == single_peer))
         {
             if directions != 0 {
-                self.world.cuts.insert((host, other), until);
+                self.world.partitioned_until.insert((host, other), until);
             }
             if directions != 1 {
-                self.world.cuts.insert((other, host), until);
+                self.world.partitioned_until.insert((other, host), until);
             }
         }
     }
@@ -314,7 +314,7 @@ impl ChaosRun {
     /// Wipes a disk, but only if all other disks are intact and every earlier loss has been
     /// repaired, so that only a minority is affected.
     fn lose_disk(&mut self, host: usize) {
-        if self.is_membership_safe() && self.world.hosts.len() >= 3 {
+        if self.is_membership_settled() && self.world.hosts.len() >= 3 {
             self.report.wipes += 1;
             self.operator.host_to_replace = None;
             let downtime_us = self.rng.between(2_000, 4_000) * 1_000;
@@ -323,7 +323,7 @@ impl ChaosRun {
     }
 
     /// Whether no replacement is pending, and the current membership is stored on disk.
-    fn is_membership_safe(&self) -> bool {
+    fn is_membership_settled(&self) -> bool {
         self.operator.host_to_replace.is_none() && self.operator.is_membership_durable(&self.world)
     }
 
@@ -331,7 +331,7 @@ impl ChaosRun {
         self.is_healed = true;
         self.operator.host_to_replace = None;
         self.world.conditions = GOOD;
-        self.world.cuts.clear();
+        self.world.partitioned_until.clear();
         for host in 0..self.world.hosts.len() {
             self.world.resume(host);
             if self.world.hosts[host].replica.is_none() {
@@ -389,7 +389,7 @@ impl ChaosRun {
             calls: self.clients.call_count(),
             membership_changes: self.operator.change_count,
             watched_changes: self.clients.watcher.change_count,
-            watcher_relists: self.clients.watcher.compacted_count,
+            watcher_relists: self.clients.watcher.relist_count,
             events: self.world.event_count,
             ..self.report.clone()
         })
@@ -403,7 +403,7 @@ impl ChaosRun {
 pub fn run_seed(
     seed: u64,
     target_mutant: CatalogMutant,
-    mode: FaultMode,
+    mode: MutantMode,
 ) -> Result<CatalogChaosReport, String> {
     run_seed_timed(seed, target_mutant, mode).map_err(|(_, description)| description)
 }
@@ -412,7 +412,7 @@ pub fn run_seed(
 fn run_seed_timed(
     seed: u64,
     target_mutant: CatalogMutant,
-    mode: FaultMode,
+    mode: MutantMode,
 ) -> Result<CatalogChaosReport, (u64, String)> {
     let mut run = ChaosRun::new(seed, target_mutant, mode);
     let outcome = catch_unwind(AssertUnwindSafe(|| run.run()));
@@ -425,22 +425,22 @@ fn run_seed_timed(
 
 /// Tests one seed and converts the result to the report type that all chaos tests share.
 pub fn report_seed(seed: u64, profile: &'static str) -> crate::chaos::ChaosReport {
-    let (events, failures) = match run_seed_timed(seed, CatalogMutant::None, FaultMode::NotInjected)
-    {
-        Ok(report) => (report.events, Vec::new()),
-        Err((at, description)) => {
-            let failure = FailedSeed {
-                seed,
-                profile,
-                checker: "catalog".to_owned(),
-                at: at as f64 / 1e6,
-                description,
-                world: describe_seed(seed),
-                transcript: Vec::new(),
-            };
-            (0, vec![failure])
-        }
-    };
+    let (events, failures) =
+        match run_seed_timed(seed, CatalogMutant::None, MutantMode::NotInjected) {
+            Ok(report) => (report.events, Vec::new()),
+            Err((at, description)) => {
+                let failure = FailedSeed {
+                    seed,
+                    profile,
+                    checker: "catalog".to_owned(),
+                    at: at as f64 / 1e6,
+                    description,
+                    world: describe_seed(seed),
+                    transcript: Vec::new(),
+                };
+                (0, vec![failure])
+            }
+        };
     crate::chaos::ChaosReport {
         seeds: 1,
         failures,
@@ -451,7 +451,7 @@ pub fn report_seed(seed: u64, profile: &'static str) -> crate::chaos::ChaosRepor
 
 /// Returns a human-readable description of the simulation that a seed generates.
 pub fn describe_seed(seed: u64) -> String {
-    let run = ChaosRun::new(seed, CatalogMutant::None, FaultMode::NotInjected);
+    let run = ChaosRun::new(seed, CatalogMutant::None, MutantMode::NotInjected);
     format!(
         "{} replica(s), a snapshot every {} entries, {} client(s), {:?}",
         run.world.hosts.len(),
@@ -468,7 +468,7 @@ pub fn describe_seed(seed: u64) -> String {
 pub fn run_seeds(seeds: Range<u64>) -> CatalogChaosReport {
     let mut sum = CatalogChaosReport::default();
     for seed in seeds {
-        let report = run_seed(seed, CatalogMutant::None, FaultMode::NotInjected);
+        let report = run_seed(seed, CatalogMutant::None, MutantMode::NotInjected);
         let report = report.unwrap_or_else(|error| panic!("seed {seed}: {error}"));
         sum.calls += report.calls;
         sum.crashes += report.crashes;

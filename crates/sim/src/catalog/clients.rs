@@ -75,7 +75,7 @@ pub struct CatalogWatcher {
     /// Changes delivered.
     pub change_count: usize,
     /// How often the watcher had to list again because its revision was compacted.
-    pub compacted_count: usize,
+    pub relist_count: usize,
     /// A consistency violation that the watcher has seen.
     pub violation: Option<String>,
 }
@@ -372,7 +372,7 @@ impl CatalogWatcher {
             Response::Error(RequestError::Compacted { .. })
                 if self.watch_request == Some(request) =>
             {
-                self.compacted_count += 1;
+                self.relist_count += 1;
                 self.watch_request = None;
                 let host = world.rng.below(world.hosts.len() as u64) as usize;
                 let query = Query::List {

@@ -67,3 +67,21 @@ pub enum CatalogEvent {
     /// A client or the operator takes its next action.
     Wake { client: u64 },
 }
+
+impl CatalogEvent {
+    /// Returns the host whose running replica handles this event.
+    pub fn receiving_host(&self) -> Option<usize> {
+        match self {
+            CatalogEvent::Tick { host, .. }
+            | CatalogEvent::Deliver { host, .. }
+            | CatalogEvent::Synced { host, .. }
+            | CatalogEvent::RewriteJournal { host, .. }
+            | CatalogEvent::LinkUp { host, .. }
+            | CatalogEvent::LinkDown { host, .. }
+            | CatalogEvent::Request { host, .. } => Some(*host),
+            CatalogEvent::Restart { .. }
+            | CatalogEvent::Respond { .. }
+            | CatalogEvent::Wake { .. } => None,
+        }
+    }
+}

@@ -165,8 +165,8 @@ impl<'a> Search<'a> {
             let (call, _) = self.events[index];
             state = before;
             self.linearized[call / 64] ^= 1 << (call % 64);
-            self.link(self.return_of[call]);
-            self.link(index);
+            self.relink(self.return_of[call]);
+            self.relink(index);
             at = self.next[index];
         }
     }
@@ -177,7 +177,7 @@ impl<'a> Search<'a> {
         self.previous[next] = previous;
     }
 
-    fn link(&mut self, at: usize) {
+    fn relink(&mut self, at: usize) {
         let (previous, next) = (self.previous[at], self.next[at]);
         self.next[previous] = at;
         self.previous[next] = at;
@@ -257,7 +257,7 @@ mod tests {
             expect: Some(1),
         };
         // The key is at version 1, so a write that expects version 1 must not be rejected.
-        let lost = call(swap, 3, 4, CallResult::Mismatch(1));
-        assert!(!is_linearizable(&[put, lost]));
+        let rejected = call(swap, 3, 4, CallResult::Mismatch(1));
+        assert!(!is_linearizable(&[put, rejected]));
     }
 }

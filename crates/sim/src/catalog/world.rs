@@ -46,7 +46,7 @@ pub struct ReplicaHost {
     is_syncing: bool,
     is_rewriting: bool,
     /// Messages that are held back until a record is durable, as `(record, receiver, message)`.
-    gated_messages: Vec<(Lsn, NodeId, Message)>,
+    held_messages: Vec<(Lsn, NodeId, Message)>,
     tick_at: Option<u64>,
     linked_hosts: BTreeSet<usize>,
 }
@@ -71,7 +71,7 @@ pub struct CatalogWorld {
     /// The number of log entries after which a replica takes a snapshot.
     pub compact_entries: u64,
     /// When each one-way partition heals, by `(sender, receiver)`.
-    pub cuts: BTreeMap<(usize, usize), u64>,
+    pub partitioned_until: BTreeMap<(usize, usize), u64>,
     /// A broken invariant.
     pub violation: Option<String>,
     /// Responses to clients.
@@ -82,13 +82,13 @@ pub struct CatalogWorld {
     pub event_count: u64,
     /// Scheduled events by `(time, sequence number)`.
     events: BTreeMap<(u64, u64), CatalogEvent>,
-    last_number: u64,
+    last_sequence_number: u64,
     /// The latest scheduled arrival time for each `(sender, receiver)`, to keep messages in order.
     last_arrival: BTreeMap<(usize, usize), u64>,
     leader_of_term: BTreeMap<u64, NodeId>,
     /// The first state hash that any replica reported at each log index.
     hash_after_entry: BTreeMap<u64, u64>,
-    first_membership: Membership,
+    initial_membership: Membership,
     seed: u64,
 }
 
@@ -103,24 +103,24 @@ impl CatalogWorld {
             conditions,
             geography: Geography::default(),
             compact_entries: 1_000_000,
-            cuts: BTreeMap::new(),
+            partitioned_until: BTreeMap::new(),
             violation: None,
             responses: Vec::new(),
             due_clients: Vec::new(),
             event_count: 0,
             events: BTreeMap::new(),
-            last_number: 0,
+            last_sequence_number: 0,
             last_arrival: BTreeMap::new(),
             leader_of_term: BTreeMap::new(),
             hash_after_entry: BTreeMap::new(),
-            first_membership: Membership::default(),
+            initial_membership: Membership::default(),
             seed,
         };
         for host_index in 0..hosts {
-            let storage = NodeId(world.rng.next() | 1);
+            let node_id = NodeId(world.rng.next() | 1);
             world.hosts.push(ReplicaHost {
                 replica: None,
-                node_id: storage,
+                node_id,
                 identity: identity(Role::Catalog, &format!("c{host_index}")),
                 boot: 0,
                 paused_until: 0,
@@ -130,12 +130,12 @@ impl CatalogWorld {
                 last_durable_record: 0,
                 is_syncing: false,
                 is_rewriting: false,
-                gated_messages: Vec::new(),
+                held_messages: Vec::new(),
                 tick_at: None,
                 linked_hosts: BTreeSet::new(),
             });
         }
-        world.first_membership.voters = vec![world.hosts[0].node_id];
+        world.initial_membership.voters = vec![world.hosts[0].node_id];
         world
     }
 
@@ -145,15 +145,15 @@ impl CatalogWorld {
     }
 
     pub fn schedule(&mut self, at: u64, event: CatalogEvent) {
-        self.last_number += 1;
+        self.last_sequence_number += 1;
         self.events
-            .insert((at.max(self.now), self.last_number), event);
+            .insert((at.max(self.now), self.last_sequence_number), event);
     }
 
     /// Returns a new unique sequence number.
     pub fn next_number(&mut self) -> u64 {
-        self.last_number += 1;
-        self.last_number
+        self.last_sequence_number += 1;
+        self.last_sequence_number
     }
 
     /// Returns the membership entry for a host.
@@ -221,9 +221,9 @@ impl CatalogWorld {
     /// Returns the entries in a host's journal.
     pub fn entries(&self, host_index: usize) -> Vec<Entry> {
         let records = self.hosts[host_index].records.iter();
-        let events =
+        let decoded =
             records.map(|bytes| CatalogRecord::decode(bytes).expect("journal records decode"));
-        let entries = events.map(|event| match event {
+        let entries = decoded.map(|record| match record {
             CatalogRecord::LogUpdated(update) => update.entries,
             CatalogRecord::Created(..) => Vec::new(),
         });
@@ -259,7 +259,7 @@ impl CatalogWorld {
 
     fn process_event(&mut self, event: CatalogEvent) {
         self.event_count += 1;
-        if let Some(host) = host_of_event(&event)
+        if let Some(host) = event.receiving_host()
             && self.hosts[host].paused_until > self.now
         {
             let until = self.hosts[host].paused_until;
@@ -428,7 +428,7 @@ impl CatalogWorld {
         let (id, boot) = (host.node_id, host.boot);
         host.boot += 1;
         (host.is_syncing, host.is_rewriting, host.tick_at) = (false, false, None);
-        host.gated_messages.clear();
+        host.held_messages.clear();
         host.linked_hosts.clear();
         for other in (0..self.hosts.len()).filter(|other| *other != host_index) {
             let at = self.now + self.rng.between(1, 1_500) * 1_000;
@@ -523,7 +523,7 @@ impl CatalogWorld {
                             if lsn.0 > host.last_durable_record
                                 && self.mutant != CatalogMutant::AckBeforeSync =>
                         {
-                            host.gated_messages.push((lsn, node, message));
+                            host.held_messages.push((lsn, node, message));
                         }
                         Gate::Durable(_) | Gate::Now => {
                             self.send_message(host_index, node, message)
@@ -604,17 +604,17 @@ impl CatalogWorld {
         host.is_syncing = false;
         host.last_durable_record = host.last_durable_record.max(lsn.0);
         self.handle_input(host_index, ReplicaInput::Durable { lsn });
-        self.send_ungated_messages(host_index);
+        self.release_held_messages(host_index);
         self.schedule_sync(host_index);
     }
 
-    fn send_ungated_messages(&mut self, host_index: usize) {
+    fn release_held_messages(&mut self, host_index: usize) {
         let host = &mut self.hosts[host_index];
         let durable = host.last_durable_record;
-        let (ready, held): (Vec<_>, Vec<_>) = std::mem::take(&mut host.gated_messages)
+        let (ready, held): (Vec<_>, Vec<_>) = std::mem::take(&mut host.held_messages)
             .into_iter()
             .partition(|(lsn, _, _)| lsn.0 <= durable);
-        host.gated_messages = held;
+        host.held_messages = held;
         for (_, node, message) in ready {
             self.send_message(host_index, node, message);
         }
@@ -632,7 +632,7 @@ impl CatalogWorld {
                 if let CatalogRecord::LogUpdated(update) = record
                     && let Some(snapshot) = &mut update.snapshot
                 {
-                    snapshot.membership = self.first_membership.clone();
+                    snapshot.membership = self.initial_membership.clone();
                 }
             }
         }
@@ -650,7 +650,7 @@ impl CatalogWorld {
         host.is_rewriting = false;
         let lsn = Lsn(host.last_record());
         self.handle_input(host_index, ReplicaInput::Rewritten { lsn });
-        self.send_ungated_messages(host_index);
+        self.release_held_messages(host_index);
     }
 
     fn send_message(&mut self, from: usize, to: NodeId, mut message: Message) {
@@ -658,7 +658,7 @@ impl CatalogWorld {
             return;
         };
         let is_cut = self
-            .cuts
+            .partitioned_until
             .get(&(from, host))
             .is_some_and(|until| *until > self.now);
         if is_cut
@@ -670,11 +670,11 @@ impl CatalogWorld {
         if self.mutant == CatalogMutant::ForgetMembership
             && let MessageBody::SnapshotChunk(part) = &mut message.body
         {
-            part.membership = self.first_membership.clone();
+            part.membership = self.initial_membership.clone();
             part.membership.learners = vec![to];
             part.membership
                 .learners
-                .retain(|node| !self.first_membership.voters.contains(node));
+                .retain(|node| !self.initial_membership.voters.contains(node));
         }
         let copies = 1 + u64::from(self.rng.permille(self.conditions.duplicate_permille));
         let from_id = self.hosts[from].node_id;
@@ -785,21 +785,6 @@ impl CatalogWorld {
             .iter()
             .filter_map(|host| host.replica.as_ref())
             .for_each(|node| node.check());
-    }
-}
-
-fn host_of_event(event: &CatalogEvent) -> Option<usize> {
-    match event {
-        CatalogEvent::Tick { host, .. }
-        | CatalogEvent::Deliver { host, .. }
-        | CatalogEvent::Synced { host, .. }
-        | CatalogEvent::RewriteJournal { host, .. }
-        | CatalogEvent::LinkUp { host, .. }
-        | CatalogEvent::LinkDown { host, .. }
-        | CatalogEvent::Request { host, .. } => Some(*host),
-        CatalogEvent::Restart { .. } | CatalogEvent::Respond { .. } | CatalogEvent::Wake { .. } => {
-            None
-        }
     }
 }
 

@@ -45,7 +45,7 @@ pub enum FaultKind {
 
 impl FaultKind {
     /// The faults during which a process may stay alive but be unreachable.
-    const SILENCING: [FaultKind; 5] = [
+    const MAKING_UNREACHABLE: [FaultKind; 5] = [
         FaultKind::LongAbsence,
         FaultKind::Partition,
         FaultKind::CutLongRun,
@@ -208,7 +208,7 @@ fn choose_faults(rng: &mut Rng, allowed_kinds: &[FaultKind]) -> Vec<(FaultKind, 
     // that two workers are named `w1`, and the first becomes unreachable. Its parent would accept
     // the second in its place, and both would run the same tasks.
     if chosen.contains(&FaultKind::SharedName) && (chosen.len() == 1 || rng.permille(300)) {
-        chosen.retain(|kind| !FaultKind::SILENCING.contains(kind));
+        chosen.retain(|kind| !FaultKind::MAKING_UNREACHABLE.contains(kind));
     } else {
         chosen.retain(|kind| *kind != FaultKind::SharedName);
     }

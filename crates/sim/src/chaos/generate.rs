@@ -81,7 +81,7 @@ pub fn generate_world(seed: u64, profile: &Profile) -> GeneratedWorld {
         fault_plan.duration = Span::ZERO;
     }
     let mut builder = TopologyBuilder {
-        doubles_offers: profile.mutant == Some(Mutant::OfferTooMuch),
+        advertises_double: profile.mutant == Some(Mutant::OfferTooMuch),
         focus,
         ..TopologyBuilder::default()
     };
@@ -143,7 +143,7 @@ struct TopologyBuilder {
     total_work: Span,
     longest_run: Span,
     /// Whether workers advertise twice their real resources, as a deliberately injected bug.
-    doubles_offers: bool,
+    advertises_double: bool,
     focus: Focus,
 }
 
@@ -281,7 +281,7 @@ impl TopologyBuilder {
         shape: Resources,
         features: BTreeSet<String>,
     ) -> ActorId {
-        let advertised = if self.doubles_offers {
+        let advertised = if self.advertises_double {
             shape.plus(&shape)
         } else {
             shape

@@ -31,7 +31,7 @@ pub struct Operator {
     terminating: BTreeMap<ActorId, (u32, Time)>,
     next_poll_at: Time,
     /// The foremen whose site rules are restricted, and when each restriction is lifted.
-    restricted: BTreeMap<ActorId, Time>,
+    restricted_until: BTreeMap<ActorId, Time>,
     backups: BTreeMap<ActorId, Backup>,
     /// Whether the generated site rules include budgets.
     pub sets_budgets: bool,
@@ -57,7 +57,7 @@ impl Operator {
             mean_interval,
             terminating: BTreeMap::new(),
             next_poll_at: Time(0),
-            restricted: BTreeMap::new(),
+            restricted_until: BTreeMap::new(),
             backups: BTreeMap::new(),
             sets_budgets: false,
         }
@@ -65,7 +65,7 @@ impl Operator {
 
     /// Returns when `act` must be called next.
     pub fn next_at(&self) -> Time {
-        if self.terminating.is_empty() && self.restricted.is_empty() {
+        if self.terminating.is_empty() && self.restricted_until.is_empty() {
             self.next_action_at
         } else {
             self.next_action_at.min(self.next_poll_at)
@@ -77,7 +77,7 @@ impl Operator {
         let now = world.now();
         self.next_poll_at = now + POLL_INTERVAL;
         self.finish_terminations(world, now);
-        self.lift_rules(world, now);
+        self.lift_restrictions(world, now);
         if now < self.next_action_at {
             return;
         }
@@ -118,7 +118,7 @@ impl Operator {
     /// Kills all terminating processes and lifts all site restrictions.
     pub fn finish(&mut self, world: &mut ChaosWorld) {
         self.finish_terminations(world, Time(u64::MAX));
-        self.lift_rules(world, Time(u64::MAX));
+        self.lift_restrictions(world, Time(u64::MAX));
     }
 
     fn terminate(&mut self, world: &mut ChaosWorld, actor: ActorId) {
@@ -240,15 +240,15 @@ impl Operator {
                 .permille(500)
                 .then_some(NoteKind::SiteClosed { contact: None }),
         };
-        self.restricted.insert(
+        self.restricted_until.insert(
             foreman,
             world.now() + Span::millis(rng.between(100, 40_000)),
         );
         set_rules(world, foreman, rules);
     }
 
-    fn lift_rules(&mut self, world: &mut ChaosWorld, now: Time) {
-        self.restricted.retain(|foreman, until| {
+    fn lift_restrictions(&mut self, world: &mut ChaosWorld, now: Time) {
+        self.restricted_until.retain(|foreman, until| {
             // Wait until a paused foreman resumes, because it would miss the new rules.
             let is_paused = world.state_machine(*foreman).is_some() && !world.is_running(*foreman);
             let is_due = *until <= now && !is_paused;

@@ -20,7 +20,7 @@ use crate::checkers::ActorsByRole;
 pub struct Transcript {
     tasks: BTreeSet<TaskKey>,
     /// The actors that have handled any of the tasks so far.
-    actors: BTreeSet<ActorId>,
+    involved_actors: BTreeSet<ActorId>,
     /// The masters of the tasks.
     masters: BTreeSet<ActorId>,
     lines: VecDeque<String>,
@@ -36,7 +36,7 @@ impl Transcript {
         let masters: BTreeSet<ActorId> = masters.map(|(actor, _)| *actor).collect();
         Self {
             tasks: tasks.iter().copied().collect(),
-            actors: masters.clone(),
+            involved_actors: masters.clone(),
             masters,
             lines: VecDeque::new(),
         }
@@ -76,14 +76,14 @@ impl Transcript {
         }
         if let Frame::Backlog(backlog) = frame {
             let (free, tasks) = (backlog.free_cores, &backlog.tasks);
-            let numbers = Vec::from_iter(tasks.iter().map(|task| task.0));
-            let line = format!("{kind:?} {numbers:?} with {free} free cores");
+            let task_ids = Vec::from_iter(tasks.iter().map(|task| task.0));
+            let line = format!("{kind:?} {task_ids:?} with {free} free cores");
             let is_to_master = endpoints.iter().any(|actor| self.masters.contains(actor));
             return (is_to_master || self.is_relevant(&endpoints)).then_some(line);
         }
         let attempts = self.attempts_in_frame(frame);
         if !attempts.is_empty() {
-            self.actors.extend(endpoints);
+            self.involved_actors.extend(endpoints);
             return Some(format!("{kind:?} {}", attempts.join(", ")));
         }
         // An inventory lists the attempts that a child still has, so it also matters when it lacks
@@ -133,7 +133,7 @@ impl Transcript {
                 .iter()
                 .map(|(task, new)| (*new, format!("retries {task}")))
                 .collect(),
-            MasterEvent::Received(task, made) => made
+            MasterEvent::Received(task, inputs) => inputs
                 .iter()
                 .map(|input| (task, format!("gets {} of {}", input.output, input.producer)))
                 .collect(),
@@ -157,7 +157,10 @@ impl Transcript {
     }
 
     fn is_relevant(&self, actors: &[ActorId]) -> bool {
-        self.tasks.is_empty() || actors.iter().all(|actor| self.actors.contains(actor))
+        self.tasks.is_empty()
+            || actors
+                .iter()
+                .all(|actor| self.involved_actors.contains(actor))
     }
 
     #[expect(
@@ -176,11 +179,7 @@ impl Transcript {
                 .collect()
         };
         // Compares only the task ID, whichever master the task belongs to.
-        let is_selected_id = |task: &TaskId| {
-            self.tasks
-                .iter()
-                .any(|is_selected| is_selected.task == *task)
-        };
+        let is_selected_id = |task: &TaskId| self.tasks.iter().any(|key| key.task == *task);
         let format_tasks = |tasks: &mut dyn Iterator<Item = TaskId>| -> Vec<String> {
             let selected = tasks.filter(is_selected_id);
             selected.map(|task| task.to_string()).collect()

@@ -85,15 +85,15 @@ pub struct WrittenFiles {
 impl WrittenFiles {
     /// Returns the files of an uninterrupted attempt, which are the reference for all attempts with
     /// these inputs.
-    pub fn uninterrupted(run: &Invocation<'_>, steps: u64) -> WrittenFiles {
-        let mut written = WrittenFiles::restored(run, &Checkpoint::default());
+    pub fn uninterrupted(invocation: &Invocation<'_>, steps: u64) -> WrittenFiles {
+        let mut written = WrittenFiles::restored(invocation, &Checkpoint::default());
         written.advance_to(steps);
         written
     }
 
     /// Returns the state of the files after restoring `checkpoint`.
-    pub(super) fn restored(run: &Invocation<'_>, checkpoint: &Checkpoint) -> WrittenFiles {
-        let mut files: Vec<_> = run.outputs.iter().flat_map(files_of).collect();
+    pub(super) fn restored(invocation: &Invocation<'_>, checkpoint: &Checkpoint) -> WrittenFiles {
+        let mut files: Vec<_> = invocation.outputs.iter().flat_map(files_of).collect();
         for (file, _) in &mut files {
             let name = file.to_input().name;
             let saved = checkpoint.files.iter().find(|saved| saved.name == name);
@@ -102,20 +102,20 @@ impl WrittenFiles {
         let (stdout, printed_steps) = checkpoint
             .stdout
             .as_ref()
-            .map_or((0, 0), |stdout| decode(stdout.file));
+            .map_or((0, 0), |stdout| hash_and_steps(stdout.file));
         // An in-place task runs in the user's directory and keeps its state there, not in the
         // checkpoint. Read its progress from the saved standard output instead.
-        let is_in_place = run.template.in_place.is_some();
+        let is_in_place = invocation.template.in_place.is_some();
         if is_in_place {
             files.clear();
         }
         let state = files.iter().find(|(file, _)| file.name.as_str() == STATE);
         // Read the step count from the state file's digest, or else from standard output.
-        let steps = state.map_or(printed_steps, |(state, _)| decode(state.file).1);
+        let steps = state.map_or(printed_steps, |(state, _)| hash_and_steps(state.file).1);
         WrittenFiles {
             steps,
-            invocation_hash: hash_invocation(run),
-            copied_input: choose_copied_input(run),
+            invocation_hash: hash_invocation(invocation),
+            copied_input: choose_copied_input(invocation),
             // `snapshot` sets `layout` only to record a deletion.
             has_deleted_input: checkpoint.layout.is_some(),
             files,
@@ -130,8 +130,9 @@ impl WrittenFiles {
             let step_hash =
                 mix(self.invocation_hash ^ mix(2 * self.steps + u64::from(self.has_deleted_input)));
             for (file, _) in &mut self.files {
-                let before = hash(decode(file.file).0, file.name.as_str().as_bytes());
-                file.file = encode(mix(before ^ step_hash), self.steps);
+                let previous_hash =
+                    hash(hash_and_steps(file.file).0, file.name.as_str().as_bytes());
+                file.file = fake_file(mix(previous_hash ^ step_hash), self.steps);
             }
             self.stdout = mix(self.stdout ^ step_hash);
             self.has_deleted_input = true;
@@ -142,7 +143,7 @@ impl WrittenFiles {
     pub(super) fn vary_outputs(&mut self, salt: u64) {
         for (file, _) in &mut self.files {
             if may_vary(file) {
-                file.file = encode(mix(decode(file.file).0 ^ salt), self.steps);
+                file.file = fake_file(mix(hash_and_steps(file.file).0 ^ salt), self.steps);
             }
         }
     }
@@ -179,7 +180,7 @@ impl WrittenFiles {
     pub(super) fn snapshot(&self, run_time: Span) -> Checkpoint {
         let checkpoint_file = |name, value| InputFile {
             name: path(name),
-            file: encode(value, self.steps),
+            file: fake_file(value, self.steps),
             kind: InputKind::Data,
         };
         let files = self.files.iter().map(|(file, _)| file.to_input());
@@ -215,7 +216,7 @@ pub fn may_vary(output: &ReturnedFile) -> bool {
 
 /// Returns the file that every site has at `path` in its data directories.
 pub fn site_data(path: &RelPath) -> FileRef {
-    encode(hash(0, path.as_str().as_bytes()), 0)
+    fake_file(hash(0, path.as_str().as_bytes()), 0)
 }
 
 /// The name of the object store that all sites offer.
@@ -243,7 +244,7 @@ pub fn path(name: &str) -> RelPath {
 fn files_of(output: &OutputFile) -> Vec<(ReturnedFile, ReturnWhen)> {
     let file = |name| {
         (
-            ReturnedFile::new(name, encode(0, 0), output.location),
+            ReturnedFile::new(name, fake_file(0, 0), output.location),
             output.when,
         )
     };
@@ -252,7 +253,7 @@ fn files_of(output: &OutputFile) -> Vec<(ReturnedFile, ReturnWhen)> {
             .map(|name| file(path(&format!("{DIRECTORY}/{name}"))))
             .into(),
         PACK => vec![(
-            ReturnedFile::archive(output.name.clone(), encode(0, 0)),
+            ReturnedFile::archive(output.name.clone(), fake_file(0, 0)),
             output.when,
         )],
         _ => vec![file(output.name.clone())],
@@ -261,33 +262,40 @@ fn files_of(output: &OutputFile) -> Vec<(ReturnedFile, ReturnWhen)> {
 
 /// Returns the input that a program copies unchanged to an output. One program in six does so, and
 /// prefers an input that another task produced.
-fn choose_copied_input(run: &Invocation<'_>) -> Option<FileRef> {
-    let is_filter = hash(0, run.argv.as_str().as_bytes()).is_multiple_of(6);
-    let files = run
+fn choose_copied_input(invocation: &Invocation<'_>) -> Option<FileRef> {
+    let is_filter = hash(0, invocation.argv.as_str().as_bytes()).is_multiple_of(6);
+    let files = invocation
         .files
         .iter()
         .filter(|(name, _)| is_filter && name.as_str() != SITE_DATA);
     files
         // Files that tasks produced sort first, because their digests store a small step count.
         // Other digests are random, so their "step count" is almost surely above 255.
-        .min_by_key(|(name, file)| (decode(*file).1 > u64::from(u8::MAX), name, file.digest))
+        .min_by_key(|(name, file)| {
+            (
+                hash_and_steps(*file).1 > u64::from(u8::MAX),
+                name,
+                file.digest,
+            )
+        })
         .map(|(_, file)| *file)
 }
 
 /// Hashes a program's arguments, environment and inputs, independently of the order of the inputs.
-fn hash_invocation(run: &Invocation<'_>) -> u64 {
-    let files = run
+fn hash_invocation(invocation: &Invocation<'_>) -> u64 {
+    let files = invocation
         .files
         .iter()
-        .map(|(name, file)| hash(decode(*file).0, name.as_str().as_bytes()));
-    let variables = run
+        .map(|(name, file)| hash(hash_and_steps(*file).0, name.as_str().as_bytes()));
+    let variables = invocation
         .template
         .environment
         .iter()
         .map(|(name, value)| hash(hash(0, name.as_bytes()), value.as_bytes()));
-    files
-        .chain(variables)
-        .fold(hash(0, run.argv.as_str().as_bytes()), u64::wrapping_add)
+    files.chain(variables).fold(
+        hash(0, invocation.argv.as_str().as_bytes()),
+        u64::wrapping_add,
+    )
 }
 
 fn hash(seed: u64, bytes: &[u8]) -> u64 {
@@ -297,7 +305,7 @@ fn hash(seed: u64, bytes: &[u8]) -> u64 {
 }
 
 /// Builds a fake file whose digest stores a hash `value` and a number of steps.
-fn encode(value: u64, steps: u64) -> FileRef {
+fn fake_file(value: u64, steps: u64) -> FileRef {
     let mut digest = [0; 32];
     digest[..8].copy_from_slice(&value.to_le_bytes());
     digest[8..16].copy_from_slice(&steps.to_le_bytes());
@@ -307,8 +315,8 @@ fn encode(value: u64, steps: u64) -> FileRef {
     }
 }
 
-/// Returns the hash value and the number of steps that `encode` stored.
-fn decode(file: FileRef) -> (u64, u64) {
+/// Returns the hash value and the number of steps that `fake_file` stored.
+fn hash_and_steps(file: FileRef) -> (u64, u64) {
     let (words, _) = file.digest.0.as_chunks();
     (u64::from_le_bytes(words[0]), u64::from_le_bytes(words[1]))
 }

@@ -31,8 +31,8 @@ struct Exit {
 pub(crate) fn run_result(run: &SimulatedRun) -> RunResult {
     let task = ChaosTask::from_argv(&run.argv);
     let empty_checkpoint = Checkpoint::default();
-    let previous = run.checkpoint.as_deref().unwrap_or(&empty_checkpoint);
-    let mut written = WrittenFiles::restored(&Invocation::of(run), previous);
+    let previous_checkpoint = run.checkpoint.as_deref().unwrap_or(&empty_checkpoint);
+    let mut written = WrittenFiles::restored(&Invocation::of(run), previous_checkpoint);
     let resumed_steps = written.steps;
     let attempt = run.attempt;
     let seed_parts = [
@@ -48,7 +48,7 @@ pub(crate) fn run_result(run: &SimulatedRun) -> RunResult {
     let is_straggler = rng.below(STRAGGLER_ONE_IN) == 0;
     let slowness = if is_straggler { 10 } else { 1 };
     let step_time = Span((task.run_time_us * slowness / task.steps).max(1));
-    let unsignalled = natural_exit(run, &task, resumed_steps, step_time, &mut rng);
+    let unsignalled = unsignalled_exit(run, &task, resumed_steps, step_time, &mut rng);
     let exit = match first_signal(run).filter(|(at, _)| *at < unsignalled.wall) {
         Some((at, failure)) => exit_after_signal(
             run,
@@ -77,7 +77,8 @@ pub(crate) fn run_result(run: &SimulatedRun) -> RunResult {
             // A batch job has no checkpoint files and restarts from the beginning.
             Some(Checkpoint::default())
         } else {
-            (exit.steps > resumed_steps).then(|| written.snapshot(previous.run_time + exit.wall))
+            (exit.steps > resumed_steps)
+                .then(|| written.snapshot(previous_checkpoint.run_time + exit.wall))
         }
     };
     RunResult {
@@ -106,7 +107,7 @@ pub(crate) fn run_result(run: &SimulatedRun) -> RunResult {
 }
 
 /// Returns how a program exits if it gets no signal, when it starts with `resumed_steps` complete.
-fn natural_exit(
+fn unsignalled_exit(
     run: &SimulatedRun,
     task: &ChaosTask,
     resumed_steps: u64,
@@ -124,16 +125,16 @@ fn natural_exit(
             ..fail_early(Failure::Exit(EXIT_NOT_FOUND))
         };
     }
-    let limit = run.resources.memory_bytes;
+    let memory_limit = run.resources.memory_bytes;
     if task.quirk == Quirk::NeedsLateProcessor && run.processor_level < NEWER_CPU_LEVEL {
         return fail_early(Failure::Signal(SIGILL));
     }
     // The task runs out of memory if its limit is too low. A limit of 0 means no limit.
-    if (1..task.memory_bytes).contains(&limit) {
+    if (1..task.memory_bytes).contains(&memory_limit) {
         return fail_early(Failure::Exhausted {
             resource: Resource::Memory,
             measured: task.memory_bytes,
-            limit,
+            limit: memory_limit,
         });
     }
     if task.quirk == Quirk::NeedsCorrection

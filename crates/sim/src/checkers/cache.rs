@@ -40,7 +40,7 @@ pub struct CacheChecker {
     leases: BTreeMap<(ActorId, TaskKey), Lease>,
     /// Actors whose disk has been full. They may delete the inputs of waiting leases and fetch them
     /// again later.
-    disk_full: BTreeSet<ActorId>,
+    actors_with_full_disk: BTreeSet<ActorId>,
     /// Actors that return new leases immediately, because they are shutting down or restricted by
     /// site rules.
     refusing_actors: BTreeSet<ActorId>,
@@ -57,9 +57,9 @@ pub struct CacheChecker {
     /// The inputs and checkpoints of the attempts that a foreman may restart without its master.
     restart_files: BTreeMap<(ActorId, TaskKey), Vec<Digest>>,
     /// The labels that each worker advertises, and that tasks can require.
-    features: BTreeMap<ActorId, BTreeSet<String>>,
+    worker_labels: BTreeMap<ActorId, BTreeSet<String>>,
     /// Files of results that no parent has acknowledged.
-    results: BTreeMap<(ActorId, AttemptId), Vec<Digest>>,
+    unacknowledged_results: BTreeMap<(ActorId, AttemptId), Vec<Digest>>,
     /// The result files that each actor has held, by task. Tasks that are leased ahead may read
     /// them.
     outputs: BTreeMap<(ActorId, TaskKey), BTreeSet<Digest>>,
@@ -98,15 +98,15 @@ impl CacheChecker {
             templates: BTreeMap::new(),
             epochs: BTreeMap::new(),
             leases: BTreeMap::new(),
-            disk_full: BTreeSet::new(),
+            actors_with_full_disk: BTreeSet::new(),
             refusing_actors: BTreeSet::new(),
             terminating_actors: BTreeSet::new(),
             replaced_leases: BTreeMap::new(),
             reported_running: BTreeSet::new(),
             assigned_attempts: BTreeSet::new(),
             restart_files: BTreeMap::new(),
-            features: actors.features.clone(),
-            results: BTreeMap::new(),
+            worker_labels: actors.features.clone(),
+            unacknowledged_results: BTreeMap::new(),
             outputs: BTreeMap::new(),
             site_outputs: BTreeSet::new(),
             pending_writes: BTreeMap::new(),
@@ -133,14 +133,14 @@ impl CacheChecker {
                     predecessor_outputs.filter_map(|key| self.outputs.get(&(actor, *key)));
                 lease.inputs.iter().chain(predecessor_outputs.flatten())
             });
-        let first = AttemptId {
+        let first_attempt = AttemptId {
             key: first_task,
             attempt_no: AttemptNo {
                 epoch: Epoch(0),
                 n: 0,
             },
         };
-        let results = self.results.range((actor, first)..);
+        let results = self.unacknowledged_results.range((actor, first_attempt)..);
         let outputs = results
             .take_while(|((holder, _), _)| *holder == actor)
             .flat_map(|(_, files)| files);
@@ -220,7 +220,7 @@ impl CacheChecker {
                 result: FetchResult::DiskFull,
                 ..
             } => {
-                self.disk_full.insert(*actor);
+                self.actors_with_full_disk.insert(*actor);
             }
             Observation::FetchEnded {
                 actor,
@@ -241,7 +241,8 @@ impl CacheChecker {
                 self.record_durable(*actor, record);
             }
             Observation::DiskLost { actor } => {
-                self.results.retain(|(holder, _), _| holder != actor);
+                self.unacknowledged_results
+                    .retain(|(holder, _), _| holder != actor);
                 self.site_outputs.retain(|(holder, ..)| holder != actor);
             }
             Observation::ContentDeleted { actor, digest } => {
@@ -266,7 +267,7 @@ impl CacheChecker {
     }
 
     fn on_process_killed(&mut self, actor: &ActorId) {
-        self.disk_full.remove(actor);
+        self.actors_with_full_disk.remove(actor);
         self.terminating_actors.remove(actor);
         if self.workers.contains(actor) {
             self.refusing_actors.remove(actor);
@@ -274,7 +275,8 @@ impl CacheChecker {
         self.leases.retain(|(holder, _), _| holder != actor);
         self.epochs.retain(|(holder, _), _| holder != actor);
         if self.workers.contains(actor) {
-            self.results.retain(|(holder, _), _| holder != actor);
+            self.unacknowledged_results
+                .retain(|(holder, _), _| holder != actor);
         }
     }
 
@@ -306,7 +308,7 @@ impl CacheChecker {
     /// disk full may start again.
     fn run_killed(&mut self, actor: ActorId, attempt: AttemptId, loss: Option<Loss>) {
         if loss == Some(Loss::DiskFull) {
-            self.disk_full.insert(actor);
+            self.actors_with_full_disk.insert(actor);
         }
         let lease = self.leases.get_mut(&(actor, attempt.key));
         if let Some(lease) = lease.filter(|lease| lease.attempt_no == attempt.attempt_no) {
@@ -320,7 +322,7 @@ impl CacheChecker {
         match SpoolEvent::decode(record) {
             Ok(SpoolEvent::Released(attempts)) => {
                 for attempt in attempts {
-                    self.results.remove(&(actor, attempt));
+                    self.unacknowledged_results.remove(&(actor, attempt));
                 }
             }
             Ok(SpoolEvent::Kept(master, files)) => {
@@ -510,7 +512,7 @@ impl CacheChecker {
                 || self.refusing_actors.contains(&to)
                 || self.terminating_actors.contains(&to)
                 || self
-                    .features
+                    .worker_labels
                     .get(&to)
                     .is_some_and(|features| !suffice(features, template));
             let inputs = template.files().chain(task.body.files());
@@ -550,7 +552,7 @@ impl CacheChecker {
     /// foreman would still have the result after a crash.
     fn result_acknowledged(&mut self, holder: ActorId, attempt: AttemptId) {
         if self.workers.contains(&holder) {
-            self.results.remove(&(holder, attempt));
+            self.unacknowledged_results.remove(&(holder, attempt));
         }
     }
 
@@ -561,7 +563,7 @@ impl CacheChecker {
                 .entry((actor, attempt.key))
                 .or_default()
                 .extend(&files);
-            self.results.insert((actor, attempt), files);
+            self.unacknowledged_results.insert((actor, attempt), files);
         }
     }
 
@@ -599,7 +601,7 @@ impl CacheChecker {
 
     fn check_deletion(&self, actor: ActorId, digest: Digest, findings: &mut Findings<'_>) {
         let dependent_lease = self.leases.iter().find(|((holder, _), lease)| {
-            let may_evict_inputs = self.disk_full.contains(&actor);
+            let may_evict_inputs = self.actors_with_full_disk.contains(&actor);
             *holder == actor
                 && !may_evict_inputs
                 && lease.certainty == Certainty::Certain

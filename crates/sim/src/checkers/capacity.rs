@@ -13,8 +13,8 @@ use crate::checkers::{ActorsByRole, Findings};
 /// The running attempts of each worker.
 #[derive(Debug)]
 pub struct CapacityChecker {
-    shapes: BTreeMap<ActorId, Resources>,
-    counted: BTreeMap<ActorId, Counted>,
+    capacities: BTreeMap<ActorId, Resources>,
+    counted_capacities: BTreeMap<ActorId, Counted>,
     running: BTreeMap<ActorId, BTreeMap<AttemptId, Occupied>>,
 }
 
@@ -28,8 +28,8 @@ struct Occupied {
 impl CapacityChecker {
     pub(super) fn new(actors: &ActorsByRole) -> Self {
         Self {
-            shapes: actors.workers.iter().copied().collect(),
-            counted: actors.counted.clone(),
+            capacities: actors.workers.iter().copied().collect(),
+            counted_capacities: actors.counted.clone(),
             running: BTreeMap::new(),
         }
     }
@@ -69,15 +69,15 @@ impl CapacityChecker {
 
     /// Describes how a worker's running attempts exceed its resources, if they do.
     fn find_excess(&self, worker: ActorId) -> Option<String> {
-        let shape = self.shapes.get(&worker)?;
-        let (mut total, mut counted) = (Resources::default(), Counted::NONE);
+        let capacity = self.capacities.get(&worker)?;
+        let (mut used_resources, mut counted) = (Resources::default(), Counted::NONE);
         // Thousandths in use, by GPU index. GPUs are counted separately because runs can share one.
         let mut gpu_use: BTreeMap<u32, u32> = BTreeMap::new();
         for Occupied { request, gpus } in self.running.get(&worker)?.values() {
             if gpus.len() != request.resources.gpus as usize {
                 return Some(format!("gives the GPUs {gpus:?} for {}", request.resources));
             }
-            total = total.plus(&Resources {
+            used_resources = used_resources.plus(&Resources {
                 gpus: 0,
                 ..request.resources
             });
@@ -88,12 +88,16 @@ impl CapacityChecker {
         }
         let gpus_fit = gpu_use
             .iter()
-            .all(|(gpu, used)| *gpu < shape.gpus && *used <= WHOLE_GPU);
-        let available = self.counted.get(&worker).cloned().unwrap_or_default();
+            .all(|(gpu, used)| *gpu < capacity.gpus && *used <= WHOLE_GPU);
+        let available = self
+            .counted_capacities
+            .get(&worker)
+            .cloned()
+            .unwrap_or_default();
         // `times_in` is how many times the used units fit into the available units, so 0 means that
         // too many are in use.
-        (!total.fits(shape) || !gpus_fit || counted.times_in(&available) == 0).then(|| {
-            format!("has {shape} {available} and runs {total} {counted} on the GPUs {gpu_use:?}")
+        (!used_resources.fits(capacity) || !gpus_fit || counted.times_in(&available) == 0).then(|| {
+            format!("has {capacity} {available} and runs {used_resources} {counted} on the GPUs {gpu_use:?}")
         })
     }
 }

@@ -11,7 +11,7 @@ use crate::checkers::{Facts, Findings, OutcomeChecker};
 /// Checks the task counts in every status reply that a master sends.
 pub(super) fn check(
     facts: Facts<'_>,
-    ledger: &OutcomeChecker,
+    outcome_checker: &OutcomeChecker,
     observation: &Observation<'_>,
     findings: &mut Findings<'_>,
 ) {
@@ -27,7 +27,7 @@ pub(super) fn check(
     let Some(acknowledged) = facts
         .actors
         .master_id_of(*from)
-        .map(|master| ledger.acknowledged_count(master))
+        .map(|master| outcome_checker.acknowledged_count(master))
     else {
         return;
     };

@@ -126,9 +126,9 @@ impl FeatureSet {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Coverage {
     /// For each feature, the features that took effect on the same task.
-    tasks: [FeatureSet; Feature::ALL.len()],
+    on_same_task: [FeatureSet; Feature::ALL.len()],
     /// For each feature, the features that took effect in the same world (one simulation).
-    worlds: [FeatureSet; Feature::ALL.len()],
+    in_same_world: [FeatureSet; Feature::ALL.len()],
 }
 
 /// Where two features must occur together for their pair to count as reached.
@@ -148,8 +148,8 @@ impl Default for Coverage {
     fn default() -> Self {
         let empty = [FeatureSet::default(); Feature::ALL.len()];
         Coverage {
-            tasks: empty,
-            worlds: empty,
+            on_same_task: empty,
+            in_same_world: empty,
         }
     }
 }
@@ -159,27 +159,27 @@ impl Coverage {
     pub fn of_world(tasks: impl Iterator<Item = FeatureSet>) -> Coverage {
         let (mut coverage, mut world) = (Coverage::default(), FeatureSet::default());
         for task in tasks {
-            add_pairs(&mut coverage.tasks, task);
+            add_pairs(&mut coverage.on_same_task, task);
             world.0 |= task.0;
         }
-        add_pairs(&mut coverage.worlds, world);
+        add_pairs(&mut coverage.in_same_world, world);
         coverage
     }
 
     /// Adds the coverage of other worlds.
     pub fn merge(&mut self, other: &Coverage) {
-        let sets = self.tasks.iter_mut().chain(&mut self.worlds);
-        for (sets, other) in sets.zip(other.tasks.iter().chain(&other.worlds)) {
+        let sets = self.on_same_task.iter_mut().chain(&mut self.in_same_world);
+        for (sets, other) in sets.zip(other.on_same_task.iter().chain(&other.in_same_world)) {
             sets.0 |= other.0;
         }
     }
 
     /// Returns the features and the possible pairs that were not reached.
     pub fn missing(&self, scope: Scope) -> Vec<FeaturePair> {
-        let is_allowed =
+        let is_possible =
             |pair: &FeaturePair| scope == Scope::World || pair.exclusion_reason().is_none();
         FeaturePair::all()
-            .filter(is_allowed)
+            .filter(is_possible)
             .filter(|pair| !self.contains(scope, *pair))
             .collect()
     }
@@ -187,8 +187,8 @@ impl Coverage {
     /// Returns whether a pair was reached.
     pub fn contains(&self, scope: Scope, FeaturePair(one, other): FeaturePair) -> bool {
         let reached = match scope {
-            Scope::World => &self.worlds,
-            Scope::Task => &self.tasks,
+            Scope::World => &self.in_same_world,
+            Scope::Task => &self.on_same_task,
         };
         reached[one as usize].contains(other)
     }

@@ -54,7 +54,8 @@ impl DurabilityChecker {
                     if let AttemptEnd::Ran(ran) = &report.end
                         && ran.is_interrupted()
                     {
-                        self.reported_checkpoints.insert(key, saved_time(ran));
+                        self.reported_checkpoints
+                            .insert(key, checkpointed_run_time(ran));
                     } else {
                         self.reported_checkpoints.remove(&key);
                     }
@@ -66,13 +67,13 @@ impl DurabilityChecker {
                 frame: Frame::Ack(ack),
                 ..
             } if facts.actors.master_id_of(*from).is_none() => {
-                self.check_ack(*from, *to, ack, findings)
+                self.check_foreman_ack(*from, *to, ack, findings)
             }
             Observation::DiskLost { actor } => {
                 self.durable_results.retain(|(foreman, _)| foreman != actor)
             }
             Observation::FrameSent { from, frame, .. } => {
-                self.check_frame(facts, *from, frame, findings)
+                self.check_master_frame(facts, *from, frame, findings)
             }
             _ => {}
         }
@@ -94,7 +95,7 @@ impl DurabilityChecker {
             Ok(SpoolEvent::Reserve(master, ReserveEvent::Saved(task, attempt_no, saved))) => {
                 self.durable_checkpoints.insert(
                     (foreman, AttemptId::new(master, task, attempt_no)),
-                    saved_time(&saved.ran),
+                    checkpointed_run_time(&saved.ran),
                 );
             }
             _ => {}
@@ -103,7 +104,7 @@ impl DurabilityChecker {
 
     /// Checks that a master reports only durable tasks and outcomes. `facts.book` lists these,
     /// because it is built from the master's durable journal records.
-    fn check_frame(
+    fn check_master_frame(
         &self,
         facts: Facts<'_>,
         from: ActorId,
@@ -152,7 +153,13 @@ impl DurabilityChecker {
         }
     }
 
-    fn check_ack(&self, foreman: ActorId, child: ActorId, ack: &Ack, findings: &mut Findings<'_>) {
+    fn check_foreman_ack(
+        &self,
+        foreman: ActorId,
+        child: ActorId,
+        ack: &Ack,
+        findings: &mut Findings<'_>,
+    ) {
         for (task, attempt_no) in &ack.attempts {
             let key = TaskKey {
                 master: ack.master,
@@ -178,7 +185,7 @@ impl DurabilityChecker {
     }
 }
 
-fn saved_time(ran: &RunResult) -> Span {
+fn checkpointed_run_time(ran: &RunResult) -> Span {
     ran.checkpoint()
         .map_or(Span::ZERO, |checkpoint| checkpoint.run_time)
 }

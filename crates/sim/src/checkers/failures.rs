@@ -197,7 +197,7 @@ impl FailureChecker {
                             && ran.checkpoint().is_none()
                     })
                     .count()
-                    >= STALLS_MIN
+                    >= EMPTY_RESTARTS_MIN
             }
             Failure::Exhausted { limit, .. } => {
                 retries_exhausted && *limit >= min_memory_before_failure(facts.actors, entry)
@@ -221,7 +221,7 @@ impl FailureChecker {
 
 /// Returns whether the outcome of `other` prevents one of a task's dependencies from being met.
 fn is_dependency_unmet(book: &TaskBook, key: TaskKey, entry: &BookedTask, other: TaskId) -> bool {
-    let Some((other, is_done)) = book
+    let Some((other, has_succeeded)) = book
         .get(TaskKey { task: other, ..key })
         .and_then(|task| Some((task.uid(), task.is_done()?)))
     else {
@@ -243,7 +243,7 @@ fn is_dependency_unmet(book: &TaskBook, key: TaskKey, entry: &BookedTask, other:
             // needs a failure and the other task succeeded, or the reverse.
             tasks.any(|task| task.uid() == other)
                 && dependency.kind != DependencyKind::Ended
-                && is_done == (dependency.kind == DependencyKind::Failed)
+                && has_succeeded == (dependency.kind == DependencyKind::Failed)
         })
 }
 
@@ -281,7 +281,8 @@ fn is_output_deleted(book: &TaskBook, producer: TaskKey, output: &RelPath) -> bo
         .iter()
         .filter(|returned| returned.name == *output && returned.location == OutputLocation::Site);
     *is_evicted
-        || *is_delivered && at_site.any(|returned| book.made_inputs.contains(&returned.file.digest))
+        || *is_delivered
+            && at_site.any(|returned| book.outputs_used_as_inputs.contains(&returned.file.digest))
 }
 
 /// Returns whether the outputs of `producer` could not be computed again.
@@ -305,4 +306,4 @@ fn min_memory_before_failure(actors: &ActorsByRole, entry: &BookedTask) -> u64 {
 /// The number of worker deaths after which a master blames the task for them.
 const KILLS_MIN: u32 = 4;
 /// The number of restart requests (exit status 85) without progress after which a task fails.
-const STALLS_MIN: usize = 6;
+const EMPTY_RESTARTS_MIN: usize = 6;

@@ -36,7 +36,7 @@ pub struct FairnessChecker {
 #[derive(Debug, Default)]
 struct MasterShare {
     /// The number of tasks that the master has accepted.
-    acknowledged: u64,
+    accepted_tasks: u64,
     started: BTreeSet<TaskKey>,
     cores_milli: u64,
     /// Core time received during contention, in millicore-microseconds. `fair_core_time` is the fair
@@ -119,7 +119,7 @@ impl FairnessChecker {
             } => {
                 self.count_core_time(now);
                 if let (Ok((_, count)), Some(master)) = (reply.result, self.masters.get_mut(from)) {
-                    master.acknowledged += u64::from(count);
+                    master.accepted_tasks += u64::from(count);
                     master.waiting_since.get_or_insert(now);
                 }
             }
@@ -154,7 +154,7 @@ impl FairnessChecker {
         cores_milli: u64,
         findings: &mut Findings<'_>,
     ) {
-        let (start_max, wait_before) = (self.start_wait_max, self.longest_wait);
+        let (wait_max, longest_so_far) = (self.start_wait_max, self.longest_wait);
         let Some(master) = self.master_of(key) else {
             return;
         };
@@ -164,10 +164,10 @@ impl FairnessChecker {
             .waiting_since
             .map_or(Span(0), |since| now.since(since));
         master.waiting_since = master.is_waiting().then_some(now);
-        self.longest_wait = wait_before.max(wait);
-        if wait > start_max {
+        self.longest_wait = longest_so_far.max(wait);
+        if wait > wait_max {
             let description = format!(
-                "master {} waited {wait} for a start; {start_max} is the bound",
+                "master {} waited {wait} for a start; {wait_max} is the bound",
                 key.master
             );
             findings.add("fairness", description, vec![key]);
@@ -198,7 +198,7 @@ impl FairnessChecker {
 
 impl MasterShare {
     fn is_waiting(&self) -> bool {
-        self.acknowledged > self.started.len() as u64
+        self.accepted_tasks > self.started.len() as u64
     }
 }
 

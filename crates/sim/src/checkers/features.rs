@@ -27,7 +27,7 @@ use crate::checkers::{Facts, RuleChecker};
 #[derive(Debug, Default)]
 pub struct FeatureTracker {
     /// The features of each task, by `ChaosTask::task_uid`.
-    tasks: BTreeMap<u64, FeatureSet>,
+    features_by_task: BTreeMap<u64, FeatureSet>,
     started: BTreeSet<TaskKey>,
     /// When a task of each submit with `--delay` last started. The key is the category name, which
     /// is unique to the submit.
@@ -47,7 +47,7 @@ pub struct FeatureTracker {
 impl FeatureTracker {
     /// Returns the pairs of features that were reached.
     pub fn coverage(&self) -> Coverage {
-        Coverage::of_world(self.tasks.values().copied())
+        Coverage::of_world(self.features_by_task.values().copied())
     }
 
     pub(super) fn record(&mut self, facts: Facts<'_>, master: MasterId, event: &MasterEvent) {
@@ -242,9 +242,9 @@ impl FeatureTracker {
             .into_iter()
             .chain(features_from_settings(facts, entry, run))
             .chain(features_from_history(facts, entry, run));
-        let is_ahead = self.leased_ahead.contains(&run.attempt);
+        let was_leased_ahead = self.leased_ahead.contains(&run.attempt);
         for (feature, _) in features.filter(|(_, has_effect)| *has_effect) {
-            if feature != Feature::LeaseAhead || is_ahead {
+            if feature != Feature::LeaseAhead || was_leased_ahead {
                 self.add(facts, key, feature);
             }
         }
@@ -376,7 +376,10 @@ impl FeatureTracker {
 
     fn add(&mut self, facts: Facts<'_>, key: TaskKey, feature: Feature) {
         if let Some(entry) = facts.book.get(key) {
-            self.tasks.entry(entry.uid()).or_default().insert(feature);
+            self.features_by_task
+                .entry(entry.uid())
+                .or_default()
+                .insert(feature);
         }
     }
 }
@@ -441,11 +444,10 @@ fn features_from_history(
     // The smallest resource limit that an earlier run of the task exceeded.
     let exhausted_limit = failures()
         .filter_map(|failure| {
-            if let Failure::Exhausted { limit, .. } = failure {
-                Some(*limit)
-            } else {
-                None
-            }
+            let Failure::Exhausted { limit, .. } = failure else {
+                return None;
+            };
+            Some(*limit)
         })
         .min();
     // An input has changed if it differs from the output in its producer's outcome.

@@ -12,7 +12,7 @@ use muster_proto::{MasterId, TemplateId};
 
 use crate::actor::{Observation, SimulatedRun};
 use crate::chaos_task::{ChaosTask, SEATS};
-use crate::checkers::task_book::SentTask;
+use crate::checkers::task_book::TaskDescription;
 use crate::checkers::{Facts, Findings};
 
 /// Remembers the template (the settings shared by a batch of tasks) for each template ID.
@@ -83,7 +83,7 @@ impl IdentityChecker {
 
 /// Returns whether a run matches the submitted task. Ignores the fields that the master chooses:
 /// resources, CPU level and required capabilities (`body_needs`).
-fn matches_submission(submission: &SentTask, run: &SimulatedRun) -> bool {
+fn matches_submission(submission: &TaskDescription, run: &SimulatedRun) -> bool {
     let mut expected = Template {
         resources: run.template.resources,
         body_needs: run.template.body_needs,

@@ -18,7 +18,7 @@ use muster_proto::{MasterId, Resources, Span, TaskKey, Time};
 
 use crate::actor::{ActorId, Observation};
 use crate::chaos_task::{ChaosTask, EXIT_NOT_FOUND, Quirk, SITE_DATA};
-use crate::checkers::task_book::{BookedTask, Origin, SentTask};
+use crate::checkers::task_book::{BookedTask, Origin, TaskDescription};
 use crate::checkers::{Facts, Findings};
 
 /// Tracks how long tasks have waited and how long workers have been inactive.
@@ -74,15 +74,15 @@ impl IdleFitChecker {
         // The documented bound applies once per level of foremen.
         let bound = Span(IDLE_FIT_MAX.0 * facts.actors.max_foreman_depth().max(1));
         let running = BTreeSet::from_iter(facts.runs.running().map(|(_, run)| run.attempt.key));
-        let tasks =
-            (facts.actors.masters.iter()).flat_map(|(_, queue)| facts.book.tasks_of(*queue));
+        let tasks = (facts.actors.masters.iter())
+            .flat_map(|(_, master_id)| facts.book.tasks_of(*master_id));
         let waiting = tasks.filter(|(key, task)| task.outcome.is_none() && !running.contains(key));
         let waiting = Vec::from_iter(waiting);
         // While a larger task waits, a worker may hold back free cores for it, so only completely
         // idle workers count as free.
         let is_large =
             |task: &BookedTask| task.description.template.resources != Resources::cores(1);
-        let may_reserve = waiting.iter().any(|(_, task)| is_large(task));
+        let may_hold_back_cores = waiting.iter().any(|(_, task)| is_large(task));
         // The free resources of each worker that has been inactive for longer than its bound.
         let mut free = BTreeMap::from_iter(facts.actors.workers.iter().copied());
         free.retain(|worker, _| {
@@ -92,7 +92,7 @@ impl IdleFitChecker {
                 .is_none_or(|at| *at + bound + second_longest + second_longest < now)
         });
         for (worker, run) in facts.runs.running() {
-            if may_reserve {
+            if may_hold_back_cores {
                 free.remove(&worker);
             } else if let Some(remaining) = free.get_mut(&worker) {
                 *remaining = remaining.minus(&run.resources);
@@ -100,17 +100,17 @@ impl IdleFitChecker {
         }
         // Skip categories in which a task has failed on one host and waits for a better host. That
         // task holds one of the category's leases in the meantime.
-        let moved_categories =
+        let retrying_categories =
             (waiting.iter()).filter(|(key, _)| facts.runs.results(*key).next().is_some());
-        let moved_categories =
-            BTreeSet::from_iter(moved_categories.map(|(key, task)| category_key(*key, task)));
+        let retrying_categories =
+            BTreeSet::from_iter(retrying_categories.map(|(key, task)| category_key(*key, task)));
         for (key, task) in waiting {
             let since = (*self.waiting_since.entry(key).or_insert(now)).max(fault_free_since);
             let submitted = &*task.description;
             let category = category_key(key, task);
             if now <= since + bound
                 || task.origin != Origin::Submit
-                || moved_categories.contains(&category)
+                || retrying_categories.contains(&category)
                 || !needs_only_a_slot(submitted)
                 || self.failing_categories.contains(&category)
             {
@@ -136,7 +136,7 @@ fn category_key(key: TaskKey, task: &BookedTask) -> (MasterId, String) {
 }
 
 /// Returns whether a task may run at any worker that is large enough and has its features.
-pub(super) fn needs_only_a_slot(task: &SentTask) -> bool {
+pub(super) fn needs_only_a_slot(task: &TaskDescription) -> bool {
     let (template, ChaosTask { quirk, .. }) = (&task.template, task.program);
     task.body.dependencies.is_empty()
         && template.running_max.is_none()

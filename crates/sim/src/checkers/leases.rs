@@ -35,12 +35,12 @@ pub struct LeaseChecker {
     /// The current leases, by parent and task.
     held: BTreeMap<(ActorId, TaskKey), HeldAttempt>,
     /// Attempts listed so far by an incomplete inventory, by parent and child.
-    inventories: BTreeMap<(ActorId, ActorId), BTreeSet<AttemptId>>,
+    partial_inventories: BTreeMap<(ActorId, ActorId), BTreeSet<AttemptId>>,
     /// When each link came up, by parent and child.
     linked_since: BTreeMap<(ActorId, ActorId), Time>,
     /// The successors that were leased ahead, keyed by `(parent, predecessor)`.
     successors: BTreeMap<(ActorId, TaskKey), BTreeSet<TaskKey>>,
-    suspects: Vec<SuspectedConflict>,
+    suspected_conflicts: Vec<SuspectedConflict>,
     /// The templates (settings shared by a batch of tasks) that allow stragglers to be aborted.
     /// Their tasks are not checked, because they may be aborted and leased again at any time.
     fast_abort_templates: BTreeSet<(MasterId, TemplateId)>,
@@ -101,10 +101,10 @@ impl LeaseChecker {
             foremen: actors.foremen.iter().copied().collect(),
             site_graces: actors.site_graces.clone(),
             held: BTreeMap::new(),
-            inventories: BTreeMap::new(),
+            partial_inventories: BTreeMap::new(),
             linked_since: BTreeMap::new(),
             successors: BTreeMap::new(),
-            suspects: Vec::new(),
+            suspected_conflicts: Vec::new(),
             fast_abort_templates: BTreeSet::new(),
         }
     }
@@ -152,7 +152,7 @@ impl LeaseChecker {
             }
             Observation::LinkUp { actor, peer } => {
                 self.linked_since.insert((*actor, *peer), now);
-                self.inventories.remove(&(*actor, *peer));
+                self.partial_inventories.remove(&(*actor, *peer));
             }
             Observation::LinkDown { actor, peer } => self.link_lost(*actor, *peer, now),
             // Drop suspicions about a renamed worker, because its parent may have confused it with
@@ -160,7 +160,9 @@ impl LeaseChecker {
             Observation::Operated {
                 actor,
                 action: OperatorAction::Rename,
-            } => self.suspects.retain(|suspect| suspect.child != *actor),
+            } => self
+                .suspected_conflicts
+                .retain(|suspect| suspect.child != *actor),
             // Forget a restored master's leases, because its backup lacks the newer ones.
             Observation::Operated {
                 actor,
@@ -211,7 +213,7 @@ impl LeaseChecker {
                     && !is_replaced
             });
             if let Some(previous) = previous {
-                self.suspects.push(SuspectedConflict {
+                self.suspected_conflicts.push(SuspectedConflict {
                     parent,
                     child: previous.child,
                     earlier: AttemptId {
@@ -266,7 +268,7 @@ impl LeaseChecker {
                 key,
                 attempt_no: *attempt_no,
             };
-            self.suspects
+            self.suspected_conflicts
                 .retain(|conflict| (conflict.parent, conflict.earlier) != (parent, earlier));
             self.attempt_ended(parent, earlier);
         }
@@ -341,7 +343,7 @@ impl LeaseChecker {
         {
             self.release_successors(parent, child, held.attempt.key);
         }
-        let listing = self.inventories.entry((parent, child)).or_default();
+        let listing = self.partial_inventories.entry((parent, child)).or_default();
         for held in &inventory.held {
             let AttemptId { key, attempt_no } = held.attempt;
             listing.insert(held.attempt);
@@ -370,7 +372,7 @@ impl LeaseChecker {
             return;
         }
         let listed = self
-            .inventories
+            .partial_inventories
             .remove(&(parent, child))
             .unwrap_or_default();
         let Some(linked_at) = self.linked_since.get(&(parent, child)).copied() else {
@@ -392,9 +394,9 @@ impl LeaseChecker {
     }
 
     fn link_lost(&mut self, parent: ActorId, child: ActorId, now: Time) {
-        self.inventories.remove(&(parent, child));
+        self.partial_inventories.remove(&(parent, child));
         self.linked_since.remove(&(parent, child));
-        self.suspects
+        self.suspected_conflicts
             .retain(|conflict| (conflict.parent, conflict.child) != (parent, child));
         self.held.retain(|(lease_parent, _), held| {
             (*lease_parent, held.child) != (parent, child) || !held.is_contested
@@ -418,24 +420,26 @@ impl LeaseChecker {
 
     /// Handles the death of a process. A restarted foreman has no leases. A restarted master waits
     /// for the inventories of all possible holders.
-    fn process_died(&mut self, parent: ActorId, now: Time) {
-        self.suspects.retain(|conflict| conflict.parent != parent);
-        self.inventories
-            .retain(|(lease_parent, _), _| *lease_parent != parent);
+    fn process_died(&mut self, dead_actor: ActorId, now: Time) {
+        self.suspected_conflicts
+            .retain(|conflict| conflict.parent != dead_actor);
+        self.partial_inventories
+            .retain(|(lease_parent, _), _| *lease_parent != dead_actor);
         self.linked_since
-            .retain(|(lease_parent, _), _| *lease_parent != parent);
+            .retain(|(lease_parent, _), _| *lease_parent != dead_actor);
         let is_durable = |lease: &HeldAttempt| {
-            self.masters.contains(&parent) && lease.adopted_at.is_none_or(|at| at + SYNC_MAX < now)
+            self.masters.contains(&dead_actor)
+                && lease.adopted_at.is_none_or(|at| at + SYNC_MAX < now)
         };
         self.held
-            .retain(|(lease_parent, _), lease| *lease_parent != parent || is_durable(lease));
-        if !self.masters.contains(&parent) && !self.foremen.contains(&parent) {
+            .retain(|(lease_parent, _), lease| *lease_parent != dead_actor || is_durable(lease));
+        if !self.masters.contains(&dead_actor) && !self.foremen.contains(&dead_actor) {
             // Drop a dead worker's leases now, although its parent may only notice the death when a
             // worker of the same name connects.
-            self.held.retain(|_, lease| lease.child != parent);
+            self.held.retain(|_, lease| lease.child != dead_actor);
         }
         for ((lease_parent, _), lease) in &mut self.held {
-            if *lease_parent == parent {
+            if *lease_parent == dead_actor {
                 lease
                     .grace_ends_at
                     .get_or_insert(now + shortest_by_fast_clock(FOREMAN_GRACE));
@@ -446,7 +450,7 @@ impl LeaseChecker {
     fn check_suspects(&mut self, findings: &mut Findings<'_>) {
         let now = findings.now;
         let is_confirmed = |conflict: &&SuspectedConflict| now > conflict.at + CANCEL_SENT_WITHIN;
-        let Some(conflict) = self.suspects.first().filter(is_confirmed) else {
+        let Some(conflict) = self.suspected_conflicts.first().filter(is_confirmed) else {
             return;
         };
         let (child, parent) = (conflict.child.0, conflict.parent.0);
@@ -455,7 +459,7 @@ impl LeaseChecker {
             conflict.earlier, conflict.later
         );
         findings.add("leases", description, vec![conflict.earlier.key]);
-        self.suspects.clear();
+        self.suspected_conflicts.clear();
     }
 }
 

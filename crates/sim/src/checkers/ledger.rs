@@ -60,9 +60,9 @@ impl OutcomeChecker {
         let unfinished = book.tasks_of(master).filter(|(key, entry)| {
             // No user waits for the outcome of a batch job, or of a task that the master ran to
             // recompute a lost output.
-            let has_user = entry.origin != Origin::Recomputation
+            let needs_delivery = entry.origin != Origin::Recomputation
                 && entry.description.template.batch_job.is_none();
-            entry.outcome.is_none() || has_user && !self.delivered.contains(key)
+            entry.outcome.is_none() || needs_delivery && !self.delivered.contains(key)
         });
         unfinished.map(|(key, _)| key).collect()
     }
@@ -99,7 +99,7 @@ impl OutcomeChecker {
                 frame: Frame::Reports(frame),
                 ..
             } => {
-                self.allow_moves(facts, *to, frame);
+                self.allow_reruns(facts, *to, frame);
                 // A site that reports an attempt as lost has dropped the attempt's result. The
                 // site's parent may therefore lease the attempt again.
                 for report in frame
@@ -156,7 +156,7 @@ impl OutcomeChecker {
     /// Allows failed runs that are reported to a foreman to run again. In case the host was at
     /// fault, the foreman may move them to another host under the same attempt number (guarantee
     /// S2).
-    fn allow_moves(&mut self, facts: Facts<'_>, receiver: ActorId, frame: &Reports) {
+    fn allow_reruns(&mut self, facts: Facts<'_>, receiver: ActorId, frame: &Reports) {
         for report in &frame.reports {
             if matches!(&report.end, AttemptEnd::Ran(ran) if ran.result.is_err())
                 && facts.actors.foremen.contains(&receiver)

@@ -24,19 +24,19 @@ pub struct LimitChecker {
     /// The last start of each submit, by master and category name. The test gives each submit its
     /// own category, so the name identifies the submit.
     last_starts: BTreeMap<(MasterId, String), (AttemptId, Time)>,
-    suspects: Vec<Suspect>,
+    suspects: Vec<SuspectedViolation>,
 }
 
 /// A set of attempts that appear to violate a limit. This is not a violation if one of them was
 /// already cancelled, and the `Cancel` frame was only waiting for a journal sync.
 #[derive(Debug)]
-struct Suspect {
+struct SuspectedViolation {
     at: Time,
     attempts: Vec<AttemptId>,
     description: String,
 }
 
-/// How soon the cancellation that clears a `Suspect` must be sent. Longer than any fsync.
+/// How soon the cancellation that clears a `SuspectedViolation` must be sent. Longer than any fsync.
 const CANCEL_SENT_WITHIN: Span = Span::secs(30);
 
 #[derive(Clone, Copy, Debug)]
@@ -268,7 +268,7 @@ impl LimitChecker {
                 "with {}, runs occupy {used} of {} seats",
                 run.attempt, SEATS.1
             );
-            self.suspects.push(Suspect {
+            self.suspects.push(SuspectedViolation {
                 at,
                 attempts,
                 description,
@@ -296,7 +296,7 @@ impl LimitChecker {
                 others.len()
             );
             others.push(run.attempt);
-            self.suspects.push(Suspect {
+            self.suspects.push(SuspectedViolation {
                 at,
                 attempts: others,
                 description,
@@ -318,7 +318,7 @@ impl LimitChecker {
                 "{attempt} starts {} after {other}, and --delay is {interval}",
                 now.since(at)
             );
-            self.suspects.push(Suspect {
+            self.suspects.push(SuspectedViolation {
                 at: now,
                 attempts: vec![attempt, other],
                 description,

@@ -69,8 +69,8 @@ impl OrderChecker {
     fn check_start(&self, book: &TaskBook, attempt: AttemptId, findings: &mut Findings<'_>) {
         let master = attempt.key.master;
         let is_durable = |key: &TaskKey| {
-            let is_spooled = |task: &BookedTask| self.durable_at_site.contains(&task.uid());
-            book.get(*key).is_none_or(is_spooled) || success_of(book, *key).is_some()
+            let is_durable_at_site = |task: &BookedTask| self.durable_at_site.contains(&task.uid());
+            book.get(*key).is_none_or(is_durable_at_site) || success_of(book, *key).is_some()
         };
         // Skip restored masters, because a restore rolls back outcomes.
         if !book.is_restored(master)
@@ -160,12 +160,12 @@ fn check_assign(book: &TaskBook, assign: &Assign, findings: &mut Findings<'_>) {
                 .iter()
                 .any(|dependency| has_side_effects(dependency.last));
         // Only a dependency on a success may be unmet when the task is leased ahead.
-        let is_early = |dependency: &&Dependency| {
+        let forbids_lease = |dependency: &&Dependency| {
             !(may_lease_ahead && needs_success(dependency) || is_met(book, master, dependency))
         };
         let entry = book.get(key).into_iter();
         let mut dependencies = entry.flat_map(|entry| &entry.description.body.dependencies);
-        if let Some(unmet) = dependencies.find(is_early) {
+        if let Some(unmet) = dependencies.find(forbids_lease) {
             let description = format!("{key} is leased before {unmet:?} is met");
             findings.add("order", description, vec![key]);
         }

@@ -20,11 +20,11 @@ use crate::checkers::{Facts, FailureChecker, Findings};
 /// The progress of each task, as far as its master can know it.
 #[derive(Debug, Default)]
 pub struct ProgressChecker {
-    tasks: BTreeMap<TaskKey, Progress>,
+    tasks: BTreeMap<TaskKey, TaskProgress>,
 }
 
 #[derive(Debug, Default)]
-struct Progress {
+struct TaskProgress {
     /// Each attempt's last known run time, and when it was observed.
     run_times: BTreeMap<AttemptNo, (Span, Time)>,
     /// The times at which the master has leased attempts.
@@ -177,7 +177,7 @@ impl ProgressChecker {
         let progress = self.progress_mut(key.master, key.task);
         // Extrapolate another attempt's run time to now. Add 20% of the elapsed time as a margin,
         // because the master's clock may run 10% fast.
-        let is_behind = |(run_time, at): &(Span, Time)| {
+        let has_less_progress = |(run_time, at): &(Span, Time)| {
             *run_time + Span(now.since(*at).0 * 12 / 10) < held.run_time
         };
         let mut others = progress
@@ -192,7 +192,7 @@ impl ProgressChecker {
             .is_some_and(|(leader, at, _)| leader == attempt_no && at != child);
         if !is_speculative_copy
             && others.peek().is_some()
-            && others.all(|(_, last_known)| is_behind(last_known))
+            && others.all(|(_, last_known)| has_less_progress(last_known))
         {
             progress.leader = Some((attempt_no, child, now));
         }
@@ -244,7 +244,7 @@ impl ProgressChecker {
         }
     }
 
-    fn progress_mut(&mut self, master: MasterId, task: muster_proto::TaskId) -> &mut Progress {
+    fn progress_mut(&mut self, master: MasterId, task: muster_proto::TaskId) -> &mut TaskProgress {
         self.tasks.entry(TaskKey { master, task }).or_default()
     }
 }

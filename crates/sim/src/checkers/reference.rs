@@ -17,7 +17,7 @@ use muster_proto::task::{Dependency, FileRef, InputFile, InputKind, OutputLocati
 use muster_proto::{MasterId, RelPath, Span, TaskId, TaskKey, Time};
 
 use crate::chaos_task::{Invocation, WrittenFiles, may_vary};
-use crate::checkers::task_book::{Origin, SentTask};
+use crate::checkers::task_book::{Origin, TaskDescription};
 use crate::checkers::{Findings, TaskBook};
 
 /// Tracks which versions of other tasks' outputs each task has read.
@@ -46,7 +46,7 @@ impl ReferenceChecker {
         outcome: &Outcome,
         findings: &mut Findings<'_>,
     ) {
-        let (Some(entry), Some(ran)) = (book.get(key), success(outcome)) else {
+        let (Some(entry), Some(ran)) = (book.get(key), successful_result(outcome)) else {
             return;
         };
         let task = &*entry.description;
@@ -141,7 +141,7 @@ impl ReferenceChecker {
     }
 }
 
-fn success(outcome: &Outcome) -> Option<&RunResult> {
+fn successful_result(outcome: &Outcome) -> Option<&RunResult> {
     match &outcome.kind {
         OutcomeKind::Ran { ran, .. } if ran.result.is_ok() => Some(ran),
         _ => None,
@@ -177,13 +177,13 @@ fn versions(book: &TaskBook, master: MasterId, dependency: &Dependency) -> Vec<F
     // The producer, together with its retries and recomputations.
     let family = book.family(master, dependency.last);
     family
-        .filter_map(|task| version(success(&task.outcome.as_ref()?.0)?, task.origin))
+        .filter_map(|task| version(successful_result(&task.outcome.as_ref()?.0)?, task.origin))
         .collect()
 }
 
 /// Returns whether `ran` equals the result of an uninterrupted run on the predecessor outputs in
 /// `produced_inputs`.
-fn matches_reference(task: &SentTask, produced_inputs: &[Files], ran: &RunResult) -> bool {
+fn matches_reference(task: &TaskDescription, produced_inputs: &[Files], ran: &RunResult) -> bool {
     let (template, body) = (&task.template, &task.body);
     let is_file = |input: &InputFile| input.kind != InputKind::Archive;
     // A task's own input file replaces a file of the same name in its template (the settings that

@@ -18,7 +18,7 @@ use crate::checkers::{ActorsByRole, Facts, Findings};
 pub struct RuleChecker {
     rules: BTreeMap<ActorId, (SiteRules, Time)>,
     drains: BTreeMap<ActorId, (Vec<DrainWindow>, Time)>,
-    terminating: BTreeMap<ActorId, Time>,
+    sigterm_at: BTreeMap<ActorId, Time>,
     /// The drain windows in each master's journal, which survive a restart.
     durable_drains: BTreeMap<ActorId, Vec<DrainWindow>>,
 }
@@ -79,7 +79,7 @@ impl RuleChecker {
                     self.rules.insert(actor, ((**rules).clone(), now));
                 }
                 OperatorAction::Terminate => {
-                    self.terminating.insert(actor, now);
+                    self.sigterm_at.insert(actor, now);
                 }
                 OperatorAction::Restore => {
                     self.durable_drains.remove(&actor);
@@ -87,7 +87,7 @@ impl RuleChecker {
                 _ => {}
             },
             Observation::ProcessKilled { actor } => {
-                self.terminating.remove(&actor);
+                self.sigterm_at.remove(&actor);
             }
             Observation::ProcessStarted { actor, .. }
                 if facts.actors.master_id_of(actor).is_some() =>
@@ -161,7 +161,7 @@ impl RuleChecker {
             })
         });
         let mut masters = facts.actors.masters.iter();
-        let master = masters.find(|(_, queue)| *queue == assign.master);
+        let master = masters.find(|(_, master_id)| *master_id == assign.master);
         let project = master.map(|(actor, _)| &facts.actors.peers[actor.0].name);
         let served = rules.and_then(|rules| rules.projects.as_ref());
         let is_project_refused = served
@@ -170,7 +170,7 @@ impl RuleChecker {
         let breaches = [
             (is_project_refused, "its site does not serve the project"),
             (
-                self.terminating
+                self.sigterm_at
                     .get(&parent)
                     .is_some_and(|since| *since < at),
                 "it is leaving",

@@ -16,7 +16,7 @@ pub(super) struct StorageChecker {
     /// The file that was last written to each place (a path in a site's storage).
     files: BTreeMap<DataPlace, FileRef>,
     /// For each place, the successful task whose output must be there.
-    promised: BTreeMap<DataPlace, TaskKey>,
+    successful_writers: BTreeMap<DataPlace, TaskKey>,
 }
 
 impl StorageChecker {
@@ -37,7 +37,7 @@ impl StorageChecker {
         let has_changed = self.files.insert((*place).clone(), *file) != Some(*file);
         // Two overwrites are allowed: by a later task (one with a higher ID), or after the master
         // was restored from a backup and so may have forgotten the outcome.
-        if let Some(key) = self.promised.get(place)
+        if let Some(key) = self.successful_writers.get(place)
             && has_changed
             && *writer <= key.task
             && !facts.book.is_restored(key.master)
@@ -84,7 +84,7 @@ impl StorageChecker {
                     vec![key],
                 );
             }
-            self.promised.insert(place, key);
+            self.successful_writers.insert(place, key);
         }
     }
 }

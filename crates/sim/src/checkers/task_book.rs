@@ -27,9 +27,9 @@ use crate::checkers::{ActorsByRole, Findings};
 #[derive(Debug, Default)]
 pub struct TaskBook {
     /// The submitted tasks, by `ChaosTask::task_uid`.
-    submitted: BTreeMap<u64, Arc<SentTask>>,
+    submitted: BTreeMap<u64, Arc<TaskDescription>>,
     /// The corrected tasks that users sent for a retry, by `ChaosTask::task_uid`.
-    corrected: BTreeMap<u64, Arc<SentTask>>,
+    corrected: BTreeMap<u64, Arc<TaskDescription>>,
     queues: BTreeMap<MasterId, Queue>,
     /// Each master's queue at the time of its last backup.
     backups: BTreeMap<MasterId, Queue>,
@@ -38,12 +38,12 @@ pub struct TaskBook {
     /// Masters that were moved: restarted from an up-to-date copy of their state.
     moved: BTreeSet<MasterId>,
     /// Task outputs that other tasks have received as inputs.
-    pub made_inputs: BTreeSet<Digest>,
+    pub outputs_used_as_inputs: BTreeSet<Digest>,
 }
 
 /// A task as its user submitted it.
 #[derive(Debug)]
-pub struct SentTask {
+pub struct TaskDescription {
     pub template: Arc<Template>,
     pub body: TaskBody,
     pub program: ChaosTask,
@@ -63,7 +63,7 @@ struct Queue {
 #[derive(Clone, Debug)]
 pub struct BookedTask {
     /// The task as its user submitted it.
-    pub description: Arc<SentTask>,
+    pub description: Arc<TaskDescription>,
     pub origin: Origin,
     /// Whether `description` is a corrected version that the user sent for a retry.
     pub is_corrected: bool,
@@ -138,7 +138,7 @@ impl TaskBook {
 
     /// Returns the task that was submitted with this `task_uid`, followed by its corrected version,
     /// if any.
-    pub fn descriptions(&self, uid: u64) -> impl Iterator<Item = &SentTask> {
+    pub fn descriptions(&self, uid: u64) -> impl Iterator<Item = &TaskDescription> {
         [&self.submitted, &self.corrected]
             .into_iter()
             .filter_map(move |sent| sent.get(&uid).map(Arc::as_ref))
@@ -232,7 +232,7 @@ impl TaskBook {
                 }
             }),
             MasterEvent::Received(task, inputs) => {
-                self.made_inputs.extend(
+                self.outputs_used_as_inputs.extend(
                     inputs
                         .iter()
                         .flat_map(|input| input.all_files())
@@ -264,7 +264,7 @@ impl TaskBook {
         };
         for body in &submit.tasks {
             let program = ChaosTask::from_argv(&body.argv);
-            let description = SentTask {
+            let description = TaskDescription {
                 template: Arc::clone(&submit.template),
                 body: body.clone(),
                 program,
@@ -276,7 +276,7 @@ impl TaskBook {
 }
 
 impl Queue {
-    fn submit(&mut self, submitted: &Submitted, sent: &BTreeMap<u64, Arc<SentTask>>) {
+    fn submit(&mut self, submitted: &Submitted, sent: &BTreeMap<u64, Arc<TaskDescription>>) {
         // To recompute a lost output, the master submits a task to itself in a special session.
         // `sequence` then holds the ID of the original task.
         if submitted.session == RECOMPUTE_SESSION {
@@ -314,7 +314,7 @@ impl Queue {
     fn add(
         &mut self,
         task: TaskId,
-        description: Arc<SentTask>,
+        description: Arc<TaskDescription>,
         is_corrected: bool,
         origin: Origin,
     ) {

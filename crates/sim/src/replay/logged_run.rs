@@ -21,7 +21,7 @@ use super::platform::{Platform, SUBMIT_AT, WorkerChoice};
 use super::steps::Steps;
 use super::{JournaledRun, NotReplayable};
 use crate::scenario::{
-    FoundJob, JobKind, ListedTask, NamedFile, TaskNames, category_name, write_table,
+    JobKind, ListedTask, NamedFile, ParsedJob, TaskNames, category_name, write_table,
 };
 
 /// The tasks, workers and foremen recorded in a master's event log.
@@ -29,8 +29,8 @@ use crate::scenario::{
 pub struct LoggedRun {
     tasks: BTreeMap<TaskId, LoggedTask>,
     /// The time of each submit in milliseconds, by its first task.
-    submits: BTreeMap<TaskId, u64>,
-    submitted_count: u64,
+    submit_times_ms: BTreeMap<TaskId, u64>,
+    submitted_task_count: u64,
     platform: Platform,
 }
 
@@ -65,14 +65,16 @@ impl LoggedRun {
                 submitted_ms,
                 ..
             }) => {
-                self.submitted_count = self.submitted_count.saturating_add(count);
-                self.submits.extend(first.zip(submitted_ms));
+                self.submitted_task_count = self.submitted_task_count.saturating_add(count);
+                self.submit_times_ms.extend(first.zip(submitted_ms));
             }
             // Each pair is `(failed task, new task)`. The retry counts as the new task's submit.
             Ok(Event::TasksRetried {
                 tasks,
                 retried_ms: Some(ms),
-            }) => self.submits.extend(tasks.iter().map(|retry| (retry.1, ms))),
+            }) => self
+                .submit_times_ms
+                .extend(tasks.iter().map(|retry| (retry.1, ms))),
             Ok(Event::TaskEnded(record))
                 if !record.host.is_empty() && record.state != TaskState::Cancelled =>
             {
@@ -87,7 +89,7 @@ impl LoggedRun {
     /// Adds the details that only the journal records. A task that has not run gets the mean run
     /// time of its category.
     pub fn add_journal(&mut self, run: &JournaledRun) {
-        let (means, mean) = run.mean_run_times();
+        let (category_means, overall_mean) = run.mean_run_times();
         for submit in &run.submits {
             let template = &submit.template;
             for (task, body) in &submit.tasks {
@@ -101,7 +103,10 @@ impl LoggedRun {
                         (TaskRecord::ended(outcome, &body.argv, None), Some(&**ran))
                     }
                     Some((_, OutcomeKind::GivenUp(_))) | None => {
-                        let wall = means.get(&*template.category).copied().unwrap_or(mean);
+                        let wall = category_means
+                            .get(&*template.category)
+                            .copied()
+                            .unwrap_or(overall_mean);
                         (
                             TaskRecord {
                                 wall,
@@ -182,11 +187,14 @@ impl LoggedRun {
     /// Returns when `task` was submitted. A submit's tasks have consecutive IDs, so if submits
     /// begin at tasks 1 and 50, task 30 belongs to the first.
     fn submitted_ms(&self, task: TaskId) -> Option<u64> {
-        self.submits.range(..=task).next_back().map(|(_, ms)| *ms)
+        self.submit_times_ms
+            .range(..=task)
+            .next_back()
+            .map(|(_, ms)| *ms)
     }
 
     /// Returns one sentence for each simplification, with the number of tasks or attempts affected.
-    fn assumptions(&self, jobs: &[FoundJob]) -> Vec<String> {
+    fn assumptions(&self, jobs: &[ParsedJob]) -> Vec<String> {
         let tasks = || self.tasks.values();
         let counted = [
             (
@@ -196,7 +204,8 @@ impl LoggedRun {
                 "Tasks that keep their recorded submission time, regardless of the number of workers",
             ),
             (
-                self.submitted_count.saturating_sub(self.tasks.len() as u64),
+                self.submitted_task_count
+                    .saturating_sub(self.tasks.len() as u64),
                 "Tasks that are left out, because they were cancelled or have not run",
             ),
             (
@@ -282,7 +291,7 @@ impl LoggedRun {
     }
 
     /// Converts each task to a row of the job list, with its submit time relative to `began_ms`.
-    fn jobs(&self, began_ms: u64) -> Vec<FoundJob> {
+    fn jobs(&self, began_ms: u64) -> Vec<ParsedJob> {
         let mut min_input_bytes: BTreeMap<&String, u64> = BTreeMap::new();
         for record in self.tasks.values().map(|task| &task.record) {
             let least = min_input_bytes.entry(&record.category).or_insert(u64::MAX);
@@ -324,7 +333,7 @@ impl LoggedRun {
                     .outputs
                     .extend(file(format!("{}.out", record.task), record.output_bytes));
             }
-            FoundJob {
+            ParsedJob {
                 kind: JobKind {
                     category: record.category.clone(),
                     cores: task.cores(),
@@ -395,12 +404,8 @@ impl LoggedRun {
                 .copied()
                 .filter(has_same_submitter)
         };
-        let predecessors = Vec::from_iter(
-            work.inputs
-                .iter()
-                .filter_map(writer_of)
-                .chain(after.iter().copied()),
-        );
+        let mut predecessors = Vec::from_iter(work.inputs.iter().filter_map(writer_of));
+        predecessors.extend(&after);
         let ended_just_before = |predecessor: &TaskId| {
             ms_from_end_to_submit(predecessor).is_some_and(|ms| ms < REACTION_MS)
         };
@@ -426,6 +431,7 @@ impl LoggedRun {
             .iter()
             .chain(previous_step)
             .any(ended_just_before);
+        let name_input = |file| named_file(writer_of(file), file);
         let name_output = |file| named_file(Some(id), file);
         let names = TaskNames {
             id: id.to_string(),
@@ -434,11 +440,7 @@ impl LoggedRun {
                 .chain(previous_step)
                 .map(TaskId::to_string)
                 .collect(),
-            inputs: work
-                .inputs
-                .iter()
-                .map(|file| named_file(writer_of(file), file))
-                .collect(),
+            inputs: work.inputs.iter().map(name_input).collect(),
             outputs: work.outputs.iter().map(name_output).collect(),
             site_outputs: work.site_outputs.iter().map(name_output).collect(),
         };

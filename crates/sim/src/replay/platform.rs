@@ -26,7 +26,7 @@ pub struct WorkerChoice {
 /// How each site's workers changed over time.
 #[derive(Debug, Default)]
 pub(super) struct Platform {
-    changes: BTreeMap<Site, Vec<Change>>,
+    changes: BTreeMap<Site, Vec<WorkersChange>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,7 +38,7 @@ struct Site {
 /// The workers that one child (a foreman or worker connected to the master) offers from `at_ms`
 /// until its next change.
 #[derive(Debug)]
-struct Change {
+struct WorkersChange {
     at_ms: u64,
     child: String,
     slots: u32,
@@ -75,7 +75,7 @@ impl Platform {
             has_foreman: role == Role::Foreman.as_str(),
         };
         let changes = self.changes.entry(site).or_default();
-        changes.push(Change {
+        changes.push(WorkersChange {
             at_ms: at_ms
                 .max(changes.last().map(|last| last.at_ms))
                 .unwrap_or(0),
@@ -85,23 +85,23 @@ impl Platform {
         });
     }
 
-    /// Returns the TOML tables for the master, sites, pools and events within `span_ms`.
+    /// Returns the TOML tables for the master, sites, pools and events within `period_ms`.
     pub fn to_toml(
         &self,
         tasks: &BTreeMap<TaskId, LoggedTask>,
-        span_ms: Range<u64>,
+        period_ms: Range<u64>,
         choice: WorkerChoice,
         assumptions: &mut Vec<String>,
     ) -> String {
         let mut estimator = ShapeEstimator::new(tasks, choice);
         let mut text = format!("\n[[master]]\nname = \"{MASTER}\"\n{LINK}\n");
-        let mut names = BTreeSet::from([MASTER, "none", ""].map(str::to_owned));
-        for (site, history) in self.histories(&span_ms, &mut estimator) {
+        let mut taken_names = BTreeSet::from([MASTER, "none", ""].map(str::to_owned));
+        for (site, history) in self.histories(&period_ms, &mut estimator) {
             // The `site = ...` line for this site's pools. It is empty until the `[[site]]` table
             // is written, and stays empty if the site has no foreman.
             let mut site_line = String::new();
             for (shape, arrivals) in choice.apply(history.arrivals()) {
-                let name = unique_name(&site.name, &mut names);
+                let name = unique_name(&site.name, &mut taken_names);
                 if site.has_foreman && site_line.is_empty() {
                     text += &format!("\n[[site]]\nname = \"{name}\"\n{LINK}\n");
                     site_line = format!("site = \"{name}\"\n");
@@ -127,35 +127,37 @@ impl Platform {
                 ));
             }
         }
-        if estimator.is_used {
+        if estimator.has_estimated {
             assumptions.push("The log lacks the sizes of some workers, so they are estimated from the tasks. Set the pools' real `cores`, `memory` and `gpus`.".to_owned());
         }
         assumptions.extend(ASSUMPTIONS.map(str::to_owned));
         text
     }
 
-    /// Returns the worker history of each site that had workers within `span_ms`.
+    /// Returns the worker history of each site that had workers within `period_ms`.
     fn histories(
         &self,
-        span_ms: &Range<u64>,
+        period_ms: &Range<u64>,
         estimator: &mut ShapeEstimator<'_>,
     ) -> Vec<(Site, WorkerHistory)> {
         let mut histories = Vec::new();
         for (site, changes) in &self.changes {
             // Keep each child's last change before the period, and all changes within the period.
             let (earlier, later) =
-                changes.split_at(changes.partition_point(|change| change.at_ms <= span_ms.start));
+                changes.split_at(changes.partition_point(|change| change.at_ms <= period_ms.start));
             let at_start =
                 BTreeMap::from_iter(earlier.iter().map(|change| (&change.child, change)));
-            let later = later.iter().take_while(|change| change.at_ms < span_ms.end);
+            let later = later
+                .iter()
+                .take_while(|change| change.at_ms < period_ms.end);
             let changes = Vec::from_iter(at_start.into_values().chain(later));
-            let site_cores = estimator.cores_at(&site.name, &changes);
+            let cores_per_worker = estimator.cores_per_worker(&site.name, &changes);
             let (mut history, mut by_child) = (WorkerHistory::default(), BTreeMap::new());
             for change in changes {
                 let mut workers = change.workers.clone();
                 if workers.is_empty() && change.slots > 0 {
                     let cores = if site.has_foreman {
-                        site_cores
+                        cores_per_worker
                     } else {
                         change.slots
                     };
@@ -163,7 +165,7 @@ impl Platform {
                 }
                 let before = by_child.entry(&change.child).or_default();
                 history.change(
-                    Span::millis(change.at_ms.saturating_sub(span_ms.start)),
+                    Span::millis(change.at_ms.saturating_sub(period_ms.start)),
                     before,
                     &workers,
                 );
@@ -175,7 +177,7 @@ impl Platform {
         }
         // If the log records no workers, assume one worker for each host that ran a task.
         if histories.is_empty() {
-            for (name, hosts) in estimator.hosts.clone() {
+            for (name, hosts) in estimator.hosts_by_site.clone() {
                 let mut history = WorkerHistory::default();
                 let workers = estimator.workers(estimator.max_task_cores, hosts.len() as u32);
                 history.change(Span::ZERO, &WorkerCounts::new(), &workers);
@@ -224,24 +226,24 @@ impl WorkerChoice {
 /// Estimates the workers whose sizes are not in the log.
 struct ShapeEstimator<'a> {
     /// The workers that have run tasks, by site.
-    hosts: BTreeMap<&'a String, BTreeSet<&'a String>>,
+    hosts_by_site: BTreeMap<&'a String, BTreeSet<&'a String>>,
     max_task_cores: u32,
     max_task_memory_bytes: u64,
     max_task_gpus: u32,
     choice: WorkerChoice,
     /// Whether any worker's shape had to be estimated.
-    is_used: bool,
+    has_estimated: bool,
 }
 
 impl<'a> ShapeEstimator<'a> {
     fn new(tasks: &'a BTreeMap<TaskId, LoggedTask>, choice: WorkerChoice) -> Self {
         let mut estimator = ShapeEstimator {
-            hosts: BTreeMap::new(),
+            hosts_by_site: BTreeMap::new(),
             max_task_cores: 1,
             max_task_memory_bytes: 1,
             max_task_gpus: 0,
             choice,
-            is_used: false,
+            has_estimated: false,
         };
         for task in tasks.values() {
             let (record, settings) = (&task.record, task.settings());
@@ -251,7 +253,7 @@ impl<'a> ShapeEstimator<'a> {
             estimator.max_task_gpus = estimator.max_task_gpus.max(settings.gpus);
             if !record.host.is_empty() {
                 estimator
-                    .hosts
+                    .hosts_by_site
                     .entry(&record.site)
                     .or_default()
                     .insert(&record.host);
@@ -266,21 +268,24 @@ impl<'a> ShapeEstimator<'a> {
     /// because the size must divide both counts. If 5 hosts ran tasks there, 8 is too large,
     /// because it gives only 3 workers. The estimate is the largest size left, 4. It is raised if a
     /// task needed more cores.
-    fn cores_at(&self, site: &String, changes: &[&Change]) -> u32 {
-        let slots = changes.iter().map(|change| change.slots).fold(1, u32::max);
-        let hosts_seen = self.hosts.get(site).map_or(1, |hosts| hosts.len() as u32);
+    fn cores_per_worker(&self, site: &String, changes: &[&WorkersChange]) -> u32 {
+        let peak_slots = changes.iter().map(|change| change.slots).fold(1, u32::max);
+        let hosts_seen = self
+            .hosts_by_site
+            .get(site)
+            .map_or(1, |hosts| hosts.len() as u32);
         let divides = |cores: &u32| {
             changes
                 .iter()
                 .all(|change| change.slots.is_multiple_of(*cores))
         };
-        let cores = (1..=(slots / hosts_seen).min(10_000)).rfind(divides);
-        cores.unwrap_or(1).max(self.max_task_cores).min(slots)
+        let cores = (1..=(peak_slots / hosts_seen).min(10_000)).rfind(divides);
+        cores.unwrap_or(1).max(self.max_task_cores).min(peak_slots)
     }
 
     /// Returns `count` workers with enough memory that it never limits a task.
     fn workers(&mut self, cores: u32, count: u32) -> WorkerCounts {
-        self.is_used = true;
+        self.has_estimated = true;
         let cores = self.choice.cores.unwrap_or(cores);
         let shape = Resources {
             cores_milli: cores.saturating_mul(1_000),

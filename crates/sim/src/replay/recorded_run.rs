@@ -14,7 +14,7 @@ pub struct JournaledRun {
     /// The master that wrote the journal.
     pub master: MasterId,
     /// How many times the master started.
-    pub starts: u32,
+    pub start_count: u32,
     /// The submits, in order.
     pub submits: Vec<JournaledSubmit>,
     /// The outcomes of tasks that have ended.
@@ -29,7 +29,7 @@ pub struct JournaledSubmit {
     pub template: Arc<Template>,
     /// The tasks with their ids.
     pub tasks: Vec<(TaskId, TaskBody)>,
-    id: TemplateId,
+    template_id: TemplateId,
 }
 
 impl JournaledRun {
@@ -52,7 +52,7 @@ impl JournaledRun {
         match event {
             MasterEvent::Opened(opened) => {
                 self.master = opened.master;
-                self.starts += 1;
+                self.start_count += 1;
             }
             MasterEvent::Submitted(submitted) => {
                 if let Some(contents) = submitted.contents {
@@ -60,13 +60,13 @@ impl JournaledRun {
                 }
                 let numbered = (submitted.first.0..).map(TaskId).zip(submitted.tasks);
                 let last = self.submits.last_mut();
-                if let Some(last) = last.filter(|last| last.id == submitted.template) {
+                if let Some(last) = last.filter(|last| last.template_id == submitted.template) {
                     last.tasks.extend(numbered);
                 } else if let Some(template) = self.templates.get(&submitted.template) {
                     self.submits.push(JournaledSubmit {
                         template: template.clone(),
                         tasks: numbered.collect(),
-                        id: submitted.template,
+                        template_id: submitted.template,
                     });
                 }
             }
@@ -126,7 +126,7 @@ impl JournaledRun {
             StatePart::Counters(counters) => {
                 self.master = counters.master;
                 // The epoch increases each time the master starts.
-                self.starts = counters.epoch.0;
+                self.start_count = counters.epoch.0;
             }
             StatePart::Templates(templates) => self.templates.extend(templates),
             StatePart::Open(tasks) => {
@@ -135,7 +135,7 @@ impl JournaledRun {
                         self.submits.push(JournaledSubmit {
                             template: template.clone(),
                             tasks: vec![(task, open.body)],
-                            id: open.template,
+                            template_id: open.template,
                         });
                     }
                 }
@@ -165,17 +165,17 @@ impl JournaledRun {
 
     /// Adds a copy of the original task under the retry's ID, unless a task with that ID is already
     /// known.
-    fn retry(&mut self, task: TaskId, new: TaskId) {
+    fn retry(&mut self, original: TaskId, retry_id: TaskId) {
         let tasks = self.submits.iter().flat_map(|submit| &submit.tasks);
-        if tasks.clone().any(|(id, _)| *id == new) {
+        if tasks.clone().any(|(id, _)| *id == retry_id) {
             return;
         }
         let found = self.submits.iter().find_map(|submit| {
-            let (_, body) = submit.tasks.iter().find(|(id, _)| *id == task)?;
+            let (_, body) = submit.tasks.iter().find(|(id, _)| *id == original)?;
             Some(JournaledSubmit {
                 template: submit.template.clone(),
-                tasks: vec![(new, body.clone())],
-                id: submit.id,
+                tasks: vec![(retry_id, body.clone())],
+                template_id: submit.template_id,
             })
         });
         self.submits.extend(found);

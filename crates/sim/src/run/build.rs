@@ -31,7 +31,7 @@ pub(super) struct BuiltScenario {
     pub pools: Pools,
     pub actors_by_name: ActorsByName,
     /// The total number of tasks that will be submitted.
-    pub submitted: u64,
+    pub task_count: u64,
 }
 
 /// The parts of the world built so far.
@@ -45,7 +45,7 @@ struct ScenarioBuilder<'a> {
     actors_by_kind: BTreeMap<String, Vec<(ActorId, LinkChannels)>>,
     /// Each master's relative share of a site, in thousandths. Has only the masters for which the
     /// scenario sets a weight.
-    weights: BTreeMap<String, u32>,
+    master_weights: BTreeMap<String, u32>,
     rng: Rng,
 }
 
@@ -79,12 +79,12 @@ pub(super) fn build_world(
         world,
         actors_by_name: ActorsByName::new(),
         actors_by_kind: BTreeMap::new(),
-        weights: BTreeMap::new(),
+        master_weights: BTreeMap::new(),
         rng,
     };
     builder.add_masters();
     builder.add_sites();
-    let submitted = builder.add_users();
+    let task_count = builder.add_users();
     let mut pools = Pools::default();
     pools.waits_for_checkpoints = scenario
         .work
@@ -97,7 +97,7 @@ pub(super) fn build_world(
         world: builder.world,
         pools,
         actors_by_name: builder.actors_by_name,
-        submitted,
+        task_count,
     }
 }
 
@@ -113,7 +113,7 @@ fn poll_interval(scenario: &Scenario) -> Span {
         listed.sum::<u64>().max(work.run_time.mean().0)
     };
     let longest_us = scenario.work.iter().map(mean_us).max().unwrap_or(0);
-    let is_long = scenario.last_event().0 > Span::secs(86_400);
+    let is_long = scenario.last_action_at().0 > Span::secs(86_400);
     if is_long {
         INTERVAL_MAX
     } else {
@@ -165,11 +165,11 @@ fn world_config(scenario: &Scenario, options: &RunOptions) -> WorldConfig {
 /// Returns a task model (which decides how simulated tasks run and end) for each entry of
 /// `recorded`. Tasks are numbered from 1 across all entries.
 fn recorded_task_models(recorded: &[RecordedWork]) -> Vec<TaskModel> {
-    let mut first = 1;
+    let mut first_task = 1;
     let mut models = Vec::new();
     for work in recorded {
-        models.push(work.task_model(TaskId(first)));
-        first += work.tasks.len() as u64;
+        models.push(work.task_model(TaskId(first_task)));
+        first_task += work.tasks.len() as u64;
     }
     models
 }
@@ -181,7 +181,7 @@ impl ScenarioBuilder<'_> {
             for n in 0..spec.count {
                 let name = numbered_name(&spec.name, spec.count, n);
                 let weight = spec.weight.map(|weight| (weight * 1_000.0).round() as u32);
-                self.weights
+                self.master_weights
                     .extend(weight.map(|weight| (name.clone(), weight)));
                 let channel = self.add_link(&spec.link, &format!("link of master {}", spec.name));
                 let master_id = MasterId(1_001 + self.actors_by_name.len() as u64);
@@ -208,7 +208,7 @@ impl ScenarioBuilder<'_> {
     fn add_sites(&mut self) {
         let mut remaining: Vec<_> = self.scenario.sites.iter().collect();
         while !remaining.is_empty() {
-            let before = remaining.len();
+            let count_before = remaining.len();
             remaining.retain(|spec| {
                 let is_ready = spec
                     .parent
@@ -219,7 +219,7 @@ impl ScenarioBuilder<'_> {
                 }
                 !is_ready
             });
-            if remaining.len() == before {
+            if remaining.len() == count_before {
                 // No progress means that the sites form a cycle. Scenario validation rejects
                 // cycles.
                 return;
@@ -255,7 +255,7 @@ impl ScenarioBuilder<'_> {
             let config = RoleConfig::Foreman {
                 site: None,
                 rules: muster_foreman::SiteRules {
-                    weights: self.weights.clone(),
+                    weights: self.master_weights.clone(),
                     // How much work the site holds for times when its master does not answer. An
                     // hour has 3.6e9 microseconds.
                     reserve: Span((spec.reserve_hours * 3.6e9) as u64),
@@ -324,8 +324,8 @@ impl ScenarioBuilder<'_> {
         let actor = self.world.add_actor(actor_spec, delay);
         self.world.observer.set_kind(actor, kind_id);
         self.actors_by_name.insert(name, actor);
-        let kinds = self.actors_by_kind.entry(kind.to_owned()).or_default();
-        kinds.push((actor, channel));
+        let actors_of_kind = self.actors_by_kind.entry(kind.to_owned()).or_default();
+        actors_of_kind.push((actor, channel));
         actor
     }
 
@@ -342,7 +342,7 @@ impl ScenarioBuilder<'_> {
     /// they will submit.
     fn add_users(&mut self) -> u64 {
         let kind_id = self.world.observer.add_kind("users", ActorLevel::User);
-        let (mut submitted, all_work) = (0, &self.scenario.work);
+        let (mut task_count, all_work) = (0, &self.scenario.work);
         // Each user needs a unique session number. An owner gets its master's actor ID plus 1. With
         // 5 masters and foremen that is at most 5, so the other users get 6, 7 and so on.
         let mut last_session = self.actors_by_name.len() as u64;
@@ -356,7 +356,7 @@ impl ScenarioBuilder<'_> {
             {
                 let session = 1 + master.0 as u64;
                 if !self.recorded_work.is_empty() {
-                    submitted += self
+                    task_count += self
                         .recorded_work
                         .iter()
                         .map(|work| work.tasks.len() as u64)
@@ -364,7 +364,7 @@ impl ScenarioBuilder<'_> {
                     self.add_user(master, kind_id, None, session, self.recorded_actions());
                     continue;
                 }
-                submitted += master_work().map(|work| work.tasks).sum::<u64>();
+                task_count += master_work().map(|work| work.tasks).sum::<u64>();
                 // `person` is `None` for the master's owner.
                 for (person, actions) in submits::plan(all_work, &spec.name, session) {
                     last_session += u64::from(person.is_some());
@@ -373,7 +373,7 @@ impl ScenarioBuilder<'_> {
                 }
             }
         }
-        submitted
+        task_count
     }
 
     fn add_user(
@@ -476,7 +476,7 @@ impl ScenarioBuilder<'_> {
     /// Adds the process that polls the parents of a pool's workers for waiting tasks, if the pool
     /// starts workers on demand.
     fn add_demand_reader(&mut self, spec: &PoolSpec, pool_site: &PoolSite) -> Option<ActorId> {
-        let on_demand = spec.kept.as_ref()?;
+        let on_demand = spec.on_demand.as_ref()?;
         let kind_id = self.world.observer.add_kind("pools", ActorLevel::User);
         let parents = pool_site.routes.iter().map(|route| route.parent).collect();
         let config = RoleConfig::DemandReader(on_demand.max_workers);

@@ -21,18 +21,18 @@ use crate::scenario::{OnDemandSpec, PoolSpec};
 #[derive(Debug)]
 pub(super) struct OnDemandPool {
     /// The process that polls the foreman or masters for the number of waiting tasks.
-    pub reader: ActorId,
+    pub demand_reader: ActorId,
     definition: Definition,
     /// The resources of one node, which is the most that a job can get.
     node: Resources,
     /// The decision logic of `muster pool`.
-    pool: Pool,
+    planner: Pool,
     /// The index of each job's pilot, by job number.
-    pub pilots: BTreeMap<u64, usize>,
+    pub pilot_indices: BTreeMap<u64, usize>,
     /// The probability that the batch system refuses a job.
     refusal_chance: f64,
     /// The probability that a request to the batch system, or its reply, is lost.
-    silence_chance: f64,
+    message_loss_chance: f64,
     rng: Rng,
 }
 
@@ -78,13 +78,13 @@ impl OnDemandPool {
             ..Definition::new(&spec.name, "sim", BatchSystem::Slurm)
         };
         OnDemandPool {
-            reader,
+            demand_reader: reader,
             definition,
             node: spec.shape(),
-            pool: Pool::default(),
-            pilots: BTreeMap::new(),
+            planner: Pool::default(),
+            pilot_indices: BTreeMap::new(),
             refusal_chance: on_demand.refusal_chance,
-            silence_chance: on_demand.silence_chance,
+            message_loss_chance: on_demand.silence_chance,
             rng,
         }
     }
@@ -92,28 +92,29 @@ impl OnDemandPool {
     /// Returns how many more workers the pool can provide, including pending workers.
     pub fn remaining_capacity(&self, now: Time) -> u32 {
         // The pool may have suspended its submissions, for example after failures.
-        if self.pool.hold.is_blocking(wall_ms(now)) {
+        if self.planner.hold.is_blocking(wall_ms(now)) {
             0
         } else {
-            self.pool.startable_workers(wall_ms(now), &self.definition)
+            self.planner
+                .startable_workers(wall_ms(now), &self.definition)
         }
     }
 
     /// Returns the size that the pool may reach.
     pub fn limit(&self) -> muster_proto::wire::PoolLimit {
-        self.pool.limit(&self.definition, u32::MAX)
+        self.planner.limit(&self.definition, u32::MAX)
     }
 
     /// Returns the pilots that should get no more tasks.
     pub fn retired_pilots(&self) -> impl Iterator<Item = usize> {
-        self.pool
+        self.planner
             .retired_jobs()
-            .filter_map(|job| self.pilots.get(&job).copied())
+            .filter_map(|job| self.pilot_indices.get(&job).copied())
     }
 
     /// Returns whether a job's worker exits when it is idle.
     pub fn leaves_when_idle(&self, job: u64) -> bool {
-        self.pool
+        self.planner
             .jobs
             .get(&job)
             .is_none_or(|job| !job.stays_when_idle)
@@ -128,29 +129,29 @@ impl OnDemandPool {
         &mut self,
         now: Time,
         waiting: &[WaitingTasks],
-        pilots: &BTreeMap<u64, PilotState>,
+        pilots_by_job: &BTreeMap<u64, PilotState>,
     ) -> Requests {
         let now = wall_ms(now);
-        let running = pilots.iter().filter(|(_, pilot)| pilot.is_up);
+        let running = pilots_by_job.iter().filter(|(_, pilot)| pilot.is_up);
         let workers = running.map(|(job, pilot)| {
             let (slots, tasks) = (pilot.shape.cores_milli / 1_000, pilot.tasks);
             (self.definition.job_name(*job), WorkerUse { slots, tasks })
         });
         let workers = workers.collect();
-        self.pool.observe(now, &self.definition, &workers);
-        self.report_new_workers(now, pilots);
-        let plan = self.pool.plan(now, &self.definition, waiting);
-        let requests = self.submit_and_cancel(now, &plan, pilots);
+        self.planner.observe(now, &self.definition, &workers);
+        self.report_new_workers(now, pilots_by_job);
+        let plan = self.planner.plan(now, &self.definition, waiting);
+        let requests = self.submit_and_cancel(now, &plan, pilots_by_job);
         if plan.list {
-            let reply = self.list(pilots, &requests);
-            self.pool.apply_listing(now, &self.definition, reply);
+            let reply = self.list_jobs(pilots_by_job, &requests);
+            self.planner.apply_listing(now, &self.definition, reply);
         }
-        self.pool.take_events();
-        let jobs = pilots.len() + requests.submit.len();
+        self.planner.take_events();
+        let job_count = pilots_by_job.len() + requests.submit.len();
         let max_workers = self.definition.max_workers as usize;
         assert!(
-            jobs <= max_workers,
-            "pool {}: {jobs} jobs, and {max_workers} are allowed",
+            job_count <= max_workers,
+            "pool {}: {job_count} jobs, and {max_workers} are allowed",
             self.definition.name
         );
         requests
@@ -158,25 +159,25 @@ impl OnDemandPool {
 
     /// Reports the resources and time limits of the workers that have just connected, as a real
     /// foreman does.
-    fn report_new_workers(&mut self, now: u64, pilots: &BTreeMap<u64, PilotState>) {
+    fn report_new_workers(&mut self, now: u64, pilots_by_job: &BTreeMap<u64, PilotState>) {
         let time = self
             .definition
             .time_limit_ms
             .map(|ms| usable_time(Span::millis(ms)));
         let new = self
-            .pool
+            .planner
             .jobs
             .iter()
             .filter(|(_, job)| job.connected_ms == Some(now));
         let samples = Vec::from_iter(new.filter_map(|(number, _)| {
             let limits = WorkerLimits {
-                shape: pilots.get(number)?.shape,
+                shape: pilots_by_job.get(number)?.shape,
                 time,
                 ..WorkerLimits::default()
             };
             Some((self.definition.job_name(*number), limits))
         }));
-        self.pool.record_samples(now, &self.definition, &samples);
+        self.planner.record_samples(now, &self.definition, &samples);
     }
 
     /// Returns the resources that a job gets, or `None` if its request fits no node. A job that
@@ -204,13 +205,16 @@ impl OnDemandPool {
         &mut self,
         now: u64,
         plan: &PoolPlan,
-        pilots: &BTreeMap<u64, PilotState>,
+        pilots_by_job: &BTreeMap<u64, PilotState>,
     ) -> Requests {
         let mut requests = Requests::default();
         for job in &plan.submit {
-            assert!(!pilots.contains_key(job), "job {job} is submitted twice");
-            let Some(shape) = self.grant(self.pool.jobs[job].shape) else {
-                self.pool
+            assert!(
+                !pilots_by_job.contains_key(job),
+                "job {job} is submitted twice"
+            );
+            let Some(shape) = self.grant(self.planner.jobs[job].shape) else {
+                self.planner
                     .record_refusal(now, &self.definition, *job, "no node is large enough");
                 continue;
             };
@@ -218,15 +222,15 @@ impl OnDemandPool {
             if !is_refused {
                 requests.submit.push((*job, shape));
             }
-            let reply = if is_refused || self.draw_chance(self.silence_chance) {
+            let reply = if is_refused || self.draw_chance(self.message_loss_chance) {
                 Err("no answer".to_owned())
             } else {
                 Ok(job.to_string().into())
             };
-            self.pool.record_submission(*job, reply);
+            self.planner.record_submission(*job, reply);
         }
         for job in plan.cancel.iter().chain(&plan.kill) {
-            if !self.draw_chance(self.silence_chance) {
+            if !self.draw_chance(self.message_loss_chance) {
                 requests.cancel.push(*job);
             }
         }
@@ -234,22 +238,22 @@ impl OnDemandPool {
     }
 
     /// Simulates asking the batch system for its jobs, as with `squeue`.
-    fn list(
+    fn list_jobs(
         &mut self,
-        pilots: &BTreeMap<u64, PilotState>,
+        pilots_by_job: &BTreeMap<u64, PilotState>,
         requests: &Requests,
     ) -> Result<JobListing, String> {
-        if self.draw_chance(self.silence_chance) {
+        if self.draw_chance(self.message_loss_chance) {
             return Err("no answer".to_owned());
         }
         let queued = requests.submit.iter().map(|(job, _)| (*job, false));
-        let existing = pilots.iter().map(|(job, pilot)| (*job, pilot.is_up));
-        let jobs = existing.chain(queued).map(|(job, is_up)| ListedJob {
+        let existing = pilots_by_job.iter().map(|(job, pilot)| (*job, pilot.is_up));
+        let jobs = existing.chain(queued).map(|(job, is_running)| ListedJob {
             granted: None,
             name: self.definition.job_name(job),
             id: job.to_string(),
             cluster: None,
-            state: if is_up {
+            state: if is_running {
                 ListedState::Running
             } else {
                 ListedState::Waiting
@@ -263,12 +267,12 @@ impl OnDemandPool {
     }
 
     fn draw_chance(&mut self, chance: f64) -> bool {
-        chance > 0.0 && super::pools::draw_unit(&mut self.rng) < chance
+        chance > 0.0 && super::draws::draw_unit(&mut self.rng) < chance
     }
 
     /// Returns a breakdown of the time that the pool's jobs have used.
     pub fn time(&self) -> JobTime {
-        self.pool.time()
+        self.planner.time()
     }
 
     /// Returns how long a worker may be idle before it leaves.

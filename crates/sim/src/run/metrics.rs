@@ -44,9 +44,9 @@ pub(super) struct RunMetrics {
     event_hash: EventHash,
     attempts: AttemptMetrics,
     /// Each category's index in `attempts.groups`, by name.
-    categories: BTreeMap<String, u16>,
+    category_groups: BTreeMap<String, u16>,
     /// Each master's index in `attempts.groups`.
-    masters: BTreeMap<MasterId, u16>,
+    master_groups: BTreeMap<MasterId, u16>,
     traffic: Traffic,
     /// The loss cause to record when the next process is killed.
     pub kill_cause: LossCause,
@@ -57,9 +57,9 @@ pub(super) struct RunMetrics {
     /// Machines that have run an attempt.
     machines_used: BTreeSet<u32>,
     /// Running workers by pool.
-    workers_present: Vec<u32>,
+    workers_up_by_pool: Vec<u32>,
     /// The number of attempts that are running now.
-    running: u64,
+    running_attempts: u64,
     /// Cores times uptime, summed over the workers that have stopped, in core microseconds.
     present_core_us: u128,
     /// The workers' core time before the first submit, in core microseconds.
@@ -68,7 +68,7 @@ pub(super) struct RunMetrics {
     pub watched: scaling::WatchedResources,
     timeline: Timeline,
     /// The scenario's events, to be shown on the timeline.
-    marks: Vec<Mark>,
+    event_marks: Vec<Mark>,
     inputs: InputCounts,
     file_traffic: FileTraffic,
 }
@@ -111,7 +111,7 @@ struct InputCounts {
 struct Timeline {
     points: Vec<TimelinePoint>,
     step: Span,
-    next: Time,
+    next_point_at: Time,
 }
 
 /// The target number of timeline points. At twice as many, every other point is removed.
@@ -122,24 +122,24 @@ impl RunMetrics {
         Self {
             event_hash: EventHash::without_contents(),
             attempts: AttemptMetrics::new(scenario),
-            categories: BTreeMap::new(),
-            masters: BTreeMap::new(),
+            category_groups: BTreeMap::new(),
+            master_groups: BTreeMap::new(),
             traffic: Traffic::default(),
             kill_cause: LossCause::Evicted,
             actors: Vec::new(),
             kind_of_actor: Vec::new(),
             machines_used: BTreeSet::new(),
-            workers_present: vec![0; scenario.pools.len()],
-            running: 0,
+            workers_up_by_pool: vec![0; scenario.pools.len()],
+            running_attempts: 0,
             present_core_us: 0,
             core_us_before_submit: 0,
             watched: Default::default(),
             timeline: Timeline {
                 points: Vec::new(),
                 step: Span::secs(1),
-                next: Time(0),
+                next_point_at: Time(0),
             },
-            marks: Vec::new(),
+            event_marks: Vec::new(),
             inputs: InputCounts::default(),
             file_traffic: FileTraffic::new(scenario),
         }
@@ -152,7 +152,7 @@ impl RunMetrics {
 
     /// Enables the per-task rows of the report.
     pub fn list_tasks(&mut self) {
-        self.attempts.tasks = Some(task_rows::TaskRows::default());
+        self.attempts.task_rows = Some(task_rows::TaskRows::default());
     }
 
     /// Adds a category to the report.
@@ -161,7 +161,7 @@ impl RunMetrics {
             .attempts
             .groups
             .index_or_insert(GroupKind::Category, name);
-        self.categories.insert(name.to_owned(), group);
+        self.category_groups.insert(name.to_owned(), group);
     }
 
     /// Registers the shared inputs of a planned submit, so that their traffic is reported by name.
@@ -217,7 +217,7 @@ impl RunMetrics {
 
     /// Adds an event of the scenario to the timeline.
     pub fn add_mark(&mut self, now: Time, label: &str, what: String) {
-        self.marks.push(Mark {
+        self.event_marks.push(Mark {
             at_s: now.0 / 1_000_000,
             label: label.to_owned(),
             what,
@@ -226,10 +226,10 @@ impl RunMetrics {
 
     /// Adds the points of the timeline that are due by `now`.
     pub fn sample_timeline(&mut self, now: Time) {
-        while self.timeline.next <= now {
-            let at = self.timeline.next;
+        while self.timeline.next_point_at <= now {
+            let at = self.timeline.next_point_at;
             self.add_point(at);
-            self.timeline.next = at + self.timeline.step;
+            self.timeline.next_point_at = at + self.timeline.step;
             if self.timeline.points.len() >= 2 * TIMELINE_POINTS {
                 let mut keep = false;
                 self.timeline.points.retain(|_| {
@@ -237,11 +237,11 @@ impl RunMetrics {
                     keep
                 });
                 self.timeline.step = self.timeline.step + self.timeline.step;
-                self.timeline.next = at + self.timeline.step;
+                self.timeline.next_point_at = at + self.timeline.step;
             }
             // Skip ahead over long periods without events.
-            if now.since(self.timeline.next).0 > 64 * self.timeline.step.0 {
-                self.timeline.next = now;
+            if now.since(self.timeline.next_point_at).0 > 64 * self.timeline.step.0 {
+                self.timeline.next_point_at = now;
             }
         }
     }
@@ -249,10 +249,10 @@ impl RunMetrics {
     fn add_point(&mut self, at: Time) {
         self.timeline.points.push(TimelinePoint {
             at_s: at.0 / 1_000_000,
-            workers: self.workers_present.clone(),
-            running: self.running,
-            received: self.attempts.received,
-            assigned: self.attempts.assigned,
+            workers: self.workers_up_by_pool.clone(),
+            running: self.running_attempts,
+            received: self.attempts.succeeded,
+            assigned: self.attempts.leased_count,
         });
     }
 
@@ -294,12 +294,12 @@ impl RunMetrics {
                 self.attempts.attempts_reported(reports, leave_cause);
             }
             Frame::Submit(submit) => {
-                if let Some(rows) = &mut self.attempts.tasks {
+                if let Some(rows) = &mut self.attempts.task_rows {
                     rows.add_submit(from, self.traffic.name_of(receiver), submit);
                 }
             }
             Frame::Submitted(reply) => {
-                if let Some(rows) = &mut self.attempts.tasks {
+                if let Some(rows) = &mut self.attempts.task_rows {
                     rows.add_submit_reply(to, self.actors[from.0].queue, reply);
                 }
             }
@@ -379,7 +379,7 @@ impl RunMetrics {
         let state = &mut self.actors[actor.0];
         state.up_since = Some(now);
         if let ActorLevel::Worker { pool } = level {
-            self.workers_present[pool] += 1;
+            self.workers_up_by_pool[pool] += 1;
         }
     }
 
@@ -390,7 +390,7 @@ impl RunMetrics {
             return;
         };
         if let ActorLevel::Worker { pool } = level {
-            self.workers_present[pool] -= 1;
+            self.workers_up_by_pool[pool] -= 1;
             self.present_core_us += core_microseconds(state.cores_milli, now.since(since));
             self.attempts.worker_died(actor, self.kill_cause);
         }
@@ -403,7 +403,7 @@ impl RunMetrics {
             .attempts
             .groups
             .index_or_insert(GroupKind::Master, kind);
-        self.masters.insert(master_id, group);
+        self.master_groups.insert(master_id, group);
     }
 
     pub fn set_shape(&mut self, actor: ActorId, shape: Resources) {
@@ -412,14 +412,14 @@ impl RunMetrics {
     }
 
     fn run_started(&mut self, now: Time, actor: ActorId, run: &SimulatedRun) {
-        self.running += 1;
+        self.running_attempts += 1;
         self.inputs.needed.0 += run.inputs.len() as u64;
         self.inputs.needed.1 += run.inputs.iter().map(|input| input.file.bytes).sum::<u64>();
         let ActorLevel::Worker { pool } = self.level_of(actor) else {
             return;
         };
-        let category = self.categories.get(&run.template.category).copied();
-        let master = self.masters.get(&run.attempt.key.master).copied();
+        let category = self.category_groups.get(&run.template.category).copied();
+        let master = self.master_groups.get(&run.attempt.key.master).copied();
         let groups = self.attempts.groups.of_run(
             master.unwrap_or_default(),
             category.unwrap_or_default(),
@@ -454,7 +454,7 @@ impl RunMetrics {
         attempt: AttemptId,
         end: attempts::RunEndKind,
     ) {
-        self.running -= 1;
+        self.running_attempts -= 1;
         self.attempts.run_ended(now, actor, attempt, end);
     }
 }

@@ -18,6 +18,7 @@ use muster_proto::{Peer, Resources, Role, Span, Time};
 use crate::actor::{ActorId, ActorSpec};
 use crate::event_queue::EventQueue;
 use crate::role_machine::{RoleConfig, RoleMachine};
+use crate::run::draws::{draw_speed, draw_unit};
 use crate::run::kept_pool::{OnDemandPool, PilotState};
 use crate::run::metrics::{LossCause, RunMetrics};
 use crate::scenario::{HostTimes, PoolSpec, Scenario};
@@ -86,10 +87,10 @@ pub(super) struct ParentRoute {
 struct Pool {
     spec: PoolSpec,
     site: PoolSite,
-    kind: u16,
+    metrics_kind: u16,
     cache_bytes_max: u64,
     /// The relative speed of each machine that the pool may use.
-    machines: Vec<f64>,
+    machine_speeds: Vec<f64>,
     /// The index of the pool's first machine among the machines of all pools.
     first_machine: u32,
     pilots: Vec<Pilot>,
@@ -112,17 +113,17 @@ struct Pilot {
     /// The pilot is restarted after an eviction until this time.
     restarts_until: Time,
     /// The number of the latest session. Events for earlier sessions are ignored.
-    sessions: u32,
+    latest_session: u32,
     is_up: bool,
     /// Whether the pilot has ended permanently.
-    is_gone: bool,
+    has_ended: bool,
     /// The pilot's machine and its periods of availability, if the scenario lists them.
-    host: Option<HostSessions>,
+    fixed_machine: Option<MachineAvailability>,
 }
 
 /// The periods, as `(from, until)`, in which a specific machine is available to a worker.
 #[derive(Debug)]
-struct HostSessions {
+struct MachineAvailability {
     machine: usize,
     times: VecDeque<(Time, Time)>,
 }
@@ -168,11 +169,11 @@ impl Pools {
         reader: Option<ActorId>,
         mut rng: Rng,
     ) {
-        let machines: Vec<f64> = (0..spec.machines)
+        let machine_speeds: Vec<f64> = (0..spec.machines)
             .filter_map(|_| {
-                let free = draw_unit(&mut rng) >= spec.unused_share;
+                let is_available = draw_unit(&mut rng) >= spec.unavailable_share;
                 let speed = draw_speed(spec, &mut rng);
-                free.then_some(speed)
+                is_available.then_some(speed)
             })
             .collect();
         let pool = self.pools.len();
@@ -182,18 +183,22 @@ impl Pools {
             self.event_queue
                 .schedule(at, PoolEvent::RequestWorker { pool });
         }
-        let on_demand = spec.kept.as_ref().zip(reader).map(|(on_demand, reader)| {
-            self.event_queue.schedule(from, PoolEvent::Keep { pool });
-            OnDemandPool::new(spec, on_demand, reader, rng.fork(1))
-        });
+        let on_demand = spec
+            .on_demand
+            .as_ref()
+            .zip(reader)
+            .map(|(on_demand, reader)| {
+                self.event_queue.schedule(from, PoolEvent::Keep { pool });
+                OnDemandPool::new(spec, on_demand, reader, rng.fork(1))
+            });
         let first_machine = self.machine_count;
-        self.machine_count += machines.len() as u32;
+        self.machine_count += machine_speeds.len() as u32;
         self.pools.push(Pool {
             spec: spec.clone(),
             site,
-            kind,
+            metrics_kind: kind,
             cache_bytes_max: spec.disk.0,
-            machines,
+            machine_speeds,
             first_machine,
             pilots: Vec::new(),
             pilots_left: 0,
@@ -211,7 +216,7 @@ impl Pools {
             let times = times
                 .iter()
                 .map(|(from, to)| (Time(0) + *from, Time(0) + *to));
-            self.add_host_pilot(pool, machine, times.collect());
+            self.add_fixed_pilot(pool, machine, times.collect());
         }
     }
 
@@ -239,12 +244,12 @@ impl Pools {
     }
 
     /// Adds a pilot that runs on one fixed machine whenever that machine is available.
-    fn add_host_pilot(&mut self, pool: usize, machine: usize, times: VecDeque<(Time, Time)>) {
+    fn add_fixed_pilot(&mut self, pool: usize, machine: usize, times: VecDeque<(Time, Time)>) {
         let Some((first, _)) = times.front().copied() else {
             return;
         };
         let pilot = self.add_pilot(pool, first);
-        self.pools[pool].pilots[pilot].host = Some(HostSessions { machine, times });
+        self.pools[pool].pilots[pilot].fixed_machine = Some(MachineAvailability { machine, times });
         self.event_queue
             .schedule(first, PoolEvent::StartSession { pool, pilot });
     }
@@ -294,7 +299,7 @@ impl Pools {
             return false;
         }
         let pilot_state = &mut self.pools[pool].pilots[pilot];
-        let session = pilot_state.sessions;
+        let session = pilot_state.latest_session;
         if pilot_state.is_up {
             self.dismiss_worker(pool, pilot, session, LossCause::Removed, world);
         }
@@ -366,7 +371,7 @@ impl Pools {
         let closed = &mut self.pools[pool];
         closed.closed_until = closed.closed_until.max(until);
         for pilot in 0..self.pools[pool].pilots.len() {
-            let session = self.pools[pool].pilots[pilot].sessions;
+            let session = self.pools[pool].pilots[pilot].latest_session;
             self.end_session(pool, pilot, session, LossCause::Evicted, world);
         }
     }
@@ -385,7 +390,9 @@ impl Pools {
         let Some(on_demand) = on_demand else {
             return;
         };
-        on_demand.pilots.retain(|_, pilot| !pilots[*pilot].is_gone);
+        on_demand
+            .pilot_indices
+            .retain(|_, pilot| !pilots[*pilot].has_ended);
         let state = |(job, pilot): (&u64, &usize)| {
             let pilot = &pilots[*pilot];
             let tasks = if pilot.is_up {
@@ -408,9 +415,11 @@ impl Pools {
                 },
             )
         };
-        let states = on_demand.pilots.iter().map(state).collect();
+        let states = on_demand.pilot_indices.iter().map(state).collect();
         let mut waiting = Vec::new();
-        if let Some(RoleMachine::DemandReader(reader)) = world.state_machine_mut(on_demand.reader) {
+        if let Some(RoleMachine::DemandReader(reader)) =
+            world.state_machine_mut(on_demand.demand_reader)
+        {
             (reader.remaining_capacity, reader.interval) =
                 (on_demand.remaining_capacity(now), self.poll_interval);
             reader.limit = self.reports_limits.then(|| on_demand.limit());
@@ -422,12 +431,12 @@ impl Pools {
             let pilot = self.enqueue_pilot(pool, now);
             self.pools[pool].pilots[pilot].shape = shape;
             if let Some(on_demand) = &mut self.pools[pool].on_demand_pool {
-                on_demand.pilots.insert(job, pilot);
+                on_demand.pilot_indices.insert(job, pilot);
             }
         }
         for job in requests.cancel {
             let on_demand = self.pools[pool].on_demand_pool.as_ref();
-            if let Some(pilot) = on_demand.and_then(|on_demand| on_demand.pilots.get(&job)) {
+            if let Some(pilot) = on_demand.and_then(|on_demand| on_demand.pilot_indices.get(&job)) {
                 self.remove_pilot(pool, *pilot, world);
             }
         }
@@ -445,7 +454,7 @@ impl Pools {
             return;
         };
         let mut idle = Vec::new();
-        for (job, pilot) in &on_demand.pilots {
+        for (job, pilot) in &on_demand.pilot_indices {
             let pilot_state = &mut pilots[*pilot];
             let worker = pilot_state.running_actor();
             let worker = worker.and_then(|actor| world.state_machine(actor));
@@ -477,7 +486,7 @@ impl Pools {
 
     fn is_current_session(&self, pool: usize, pilot: usize, session: u32) -> bool {
         let pilot = &self.pools[pool].pilots[pilot];
-        pilot.is_up && pilot.sessions == session
+        pilot.is_up && pilot.latest_session == session
     }
 
     /// Puts a pilot into the batch system's queue.
@@ -500,10 +509,10 @@ impl Pools {
             shape: pool_state.spec.shape(),
             idle_since: None,
             restarts_until: lifetime.map_or(at, |lifetime| at + lifetime),
-            sessions: 0,
+            latest_session: 0,
             is_up: false,
-            is_gone: false,
-            host: None,
+            has_ended: false,
+            fixed_machine: None,
         });
         pool_state.pilots_left += 1;
         self.pilots_left += 1;
@@ -514,7 +523,7 @@ impl Pools {
     /// ended.
     fn end_pilot(&mut self, pool: usize, pilot: usize, now: Time) -> bool {
         let pool = &mut self.pools[pool];
-        if std::mem::replace(&mut pool.pilots[pilot].is_gone, true) {
+        if std::mem::replace(&mut pool.pilots[pilot].has_ended, true) {
             return false;
         }
         pool.pilots_left -= 1;
@@ -547,10 +556,13 @@ impl Pools {
 
     fn wait_in_queue(&mut self, pool: usize, pilot: usize, now: Time) {
         let Pool { spec, rng, .. } = &mut self.pools[pool];
-        let queue = spec.queue_wait.as_ref().map(|queue| queue.draw(rng));
+        let queue_wait = spec
+            .queue_wait
+            .as_ref()
+            .map(|queue_wait| queue_wait.draw(rng));
         let opens_at = now.max(self.pools[pool].closed_until);
         self.event_queue.schedule(
-            opens_at + queue.unwrap_or_default(),
+            opens_at + queue_wait.unwrap_or_default(),
             PoolEvent::StartSession { pool, pilot },
         );
     }
@@ -565,7 +577,7 @@ impl Pools {
     ) {
         let now = world.now();
         let pool_state = &mut self.pools[pool];
-        if pool_state.pilots[pilot].is_gone || pool_state.machines.is_empty() {
+        if pool_state.pilots[pilot].has_ended || pool_state.machine_speeds.is_empty() {
             return;
         }
         if now < pool_state.closed_until {
@@ -575,27 +587,27 @@ impl Pools {
             );
             return self.event_queue.schedule(at, event);
         }
-        let host = pool_state.pilots[pilot].host.as_ref();
-        let free_until = host.and_then(|host| Some(host.times.front()?.1));
+        let host = pool_state.pilots[pilot].fixed_machine.as_ref();
+        let available_until = host.and_then(|host| Some(host.times.front()?.1));
         let machine = match host {
-            Some(host) => host.machine.min(pool_state.machines.len() - 1),
-            None => pool_state.rng.below(pool_state.machines.len() as u64) as usize,
+            Some(host) => host.machine.min(pool_state.machine_speeds.len() - 1),
+            None => pool_state.rng.below(pool_state.machine_speeds.len() as u64) as usize,
         };
-        pool_state.ensure_host(pilot, machine, world);
+        pool_state.ensure_actor(pilot, machine, world);
         let (config, speed) = (
             pool_state.role_config(pilot, machine),
-            pool_state.machines[machine],
+            pool_state.machine_speeds[machine],
         );
         world.move_host(pool_state.pilots[pilot].actor, config, speed);
         let duration = pool_state.spec.eviction.as_ref();
         let duration = duration.map(|eviction| eviction.draw(&mut pool_state.rng));
         // The session ends at the earliest of an eviction, the end of the machine's availability,
         // and the wall-time limit.
-        let free = free_until.map(|until| until.since(now).max(Span(1)));
-        let duration = duration.into_iter().chain(free).min();
+        let available_for = available_until.map(|until| until.since(now).max(Span(1)));
+        let duration = duration.into_iter().chain(available_for).min();
         let pilot_state = &mut pool_state.pilots[pilot];
-        (pilot_state.sessions, pilot_state.is_up) = (pilot_state.sessions + 1, true);
-        let session = pilot_state.sessions;
+        (pilot_state.latest_session, pilot_state.is_up) = (pilot_state.latest_session + 1, true);
+        let session = pilot_state.latest_session;
         let machine = pool_state.first_machine + machine as u32;
         world.observer.set_machine(pilot_state.actor, machine);
         world.restart_process(pilot_state.actor);
@@ -679,7 +691,7 @@ impl Pools {
         pilot_state.is_up = false;
         world.observer.kill_cause = cause;
         world.kill_process(pilot_state.actor, None);
-        if let Some(host) = &mut pilot_state.host {
+        if let Some(host) = &mut pilot_state.fixed_machine {
             host.times.retain(|(_, until)| *until > now);
             if let Some((from, _)) = host.times.front() {
                 let event = PoolEvent::StartSession { pool, pilot };
@@ -688,7 +700,7 @@ impl Pools {
         }
         // A pilot that was stopped by a closure or outage restarts regardless of its lifetime.
         let will_restart = pilot_state.restarts_until > now || self.pools[pool].closed_until > now;
-        if will_restart && !self.pools[pool].pilots[pilot].is_gone {
+        if will_restart && !self.pools[pool].pilots[pilot].has_ended {
             self.wait_in_queue(pool, pilot, now);
         } else {
             self.end_pilot(pool, pilot, now);
@@ -714,7 +726,7 @@ impl Pool {
     fn report_retired(&self, world: &mut World<RoleMachine, RunMetrics>) {
         if let Some(on_demand) = &self.on_demand_pool
             && let Some(RoleMachine::DemandReader(reader)) =
-                world.state_machine_mut(on_demand.reader)
+                world.state_machine_mut(on_demand.demand_reader)
         {
             reader.retiring = on_demand
                 .retired_pilots()
@@ -725,7 +737,7 @@ impl Pool {
     }
 
     /// Creates a pilot's actor (its simulated worker process) when the pilot first starts.
-    fn ensure_host(
+    fn ensure_actor(
         &mut self,
         pilot: usize,
         machine: usize,
@@ -734,7 +746,7 @@ impl Pool {
         if self.pilots[pilot].actor == NOT_STARTED {
             let actor = world.add_host(self.actor_spec(pilot, machine));
             self.pilots[pilot].actor = actor;
-            world.observer.set_kind(actor, self.kind);
+            world.observer.set_kind(actor, self.metrics_kind);
             world.observer.set_shape(actor, self.pilots[pilot].shape);
         }
     }
@@ -774,21 +786,6 @@ impl Pool {
             shape: self.pilots[pilot].shape,
         }
     }
-}
-
-/// Draws a uniform number in `0.0..1.0`.
-pub(super) fn draw_unit(rng: &mut Rng) -> f64 {
-    (rng.next() >> 11) as f64 / (1_u64 << 53) as f64
-}
-
-/// Draws a machine's speed from a normal distribution, approximated by a sum of twelve uniform
-/// draws. The minimum is 0.1.
-fn draw_speed(spec: &PoolSpec, rng: &mut Rng) -> f64 {
-    let Some(speed) = spec.speed else {
-        return 1.0;
-    };
-    let normal: f64 = (0..12).map(|_| draw_unit(rng)).sum::<f64>() - 6.0;
-    (speed.mean + speed.sd * normal).max(0.1)
 }
 
 /// The actor of a pilot that was never started.

@@ -11,7 +11,7 @@ use muster_proto::outcome::RunResult;
 use muster_proto::task::{Argv, Command, TaskBody, Template};
 use muster_proto::{Span, TaskId, Time};
 
-use crate::task_model::{ReplayedTasks, TaskModel};
+use crate::task_model::{RecordedTasks, TaskModel};
 use crate::user::UserAction;
 
 /// Tasks that are submitted together.
@@ -27,7 +27,7 @@ pub struct RecordedWork {
 impl RecordedWork {
     /// Returns the task model that replays these tasks, numbered from `first_task`.
     pub(super) fn task_model(&self, first_task: TaskId) -> TaskModel {
-        TaskModel::Recorded(ReplayedTasks {
+        TaskModel::Recorded(RecordedTasks {
             first_task,
             results: self.tasks.iter().map(|(_, ran)| ran.clone()).collect(),
         })
@@ -39,7 +39,7 @@ impl RecordedWork {
         if let Command::Exec(args) = &template.command {
             template.command = Command::Exec(replace_argv(args, model_index));
         }
-        let mut actions = Vec::new();
+        let mut batches = Vec::new();
         let (mut bodies, mut bytes) = (Vec::new(), 0);
         for (body, _) in &self.tasks {
             let mut body = body.clone();
@@ -50,19 +50,19 @@ impl RecordedWork {
             // Start a new submit when the task would not fit in the current frame.
             if bodies.len() == BATCH_MAX || bytes + template.weight() + body_bytes > BODY_BYTES_MAX
             {
-                actions.push(std::mem::take(&mut bodies));
+                batches.push(std::mem::take(&mut bodies));
                 bytes = 0;
             }
             bytes += body_bytes;
             bodies.push(body);
         }
-        actions.push(bodies);
+        batches.push(bodies);
         let submit = |bodies| {
             let action = UserAction::Submit(Arc::new(template.clone()), bodies);
             (Time(0) + self.at, action)
         };
-        let actions = actions.into_iter().filter(|bodies| !bodies.is_empty());
-        actions.map(submit).collect()
+        let batches = batches.into_iter().filter(|bodies| !bodies.is_empty());
+        batches.map(submit).collect()
     }
 }
 
@@ -157,10 +157,10 @@ mod tests {
         Scenario::parse(&text).expect("a scenario")
     }
 
-    /// Returns tasks with these run times in milliseconds. The task at index `failing` fails.
-    fn work(run_times_ms: &[u64], failing: usize) -> RecordedWork {
+    /// Returns tasks with these run times in milliseconds. The task at index `failing_index` fails.
+    fn work(run_times_ms: &[u64], failing_index: usize) -> RecordedWork {
         let result = |n| {
-            if n == failing {
+            if n == failing_index {
                 Err(Failure::Exit(3))
             } else {
                 Ok(())

@@ -42,7 +42,7 @@ struct SubmitPlan<'a> {
     free_bytes: usize,
     /// Maps `(table index, job number)` to `(task number, submit time)` for each job with links, so
     /// that later jobs can depend on it.
-    graph_tasks: BTreeMap<(usize, usize), (TaskId, Span)>,
+    linked_tasks: BTreeMap<(usize, usize), (TaskId, Span)>,
     /// For each category, the dependencies that make a task wait for all its generated tasks.
     generated_ranges: BTreeMap<&'a str, Vec<Dependency>>,
 }
@@ -95,15 +95,15 @@ pub(super) fn plan(
 
 fn sorted_entries(all_work: &[WorkSpec], master: &str) -> Vec<Entry> {
     let mut entries = Vec::new();
-    let mut last_at: BTreeMap<&String, Time> = BTreeMap::new();
+    let mut latest_by_category: BTreeMap<&String, Time> = BTreeMap::new();
     for spec in all_work.iter().filter(|spec| spec.is_for(master)) {
         // Work with `after` is submitted no earlier than the category that it waits for.
         let predecessor_at = spec
             .after
             .as_ref()
-            .and_then(|name| last_at.get(name).copied());
+            .and_then(|name| latest_by_category.get(name).copied());
         let at = (Time(0) + spec.at.0).max(predecessor_at.unwrap_or_default());
-        let last = last_at.entry(&spec.category).or_default();
+        let last = latest_by_category.entry(&spec.category).or_default();
         *last = at.max(*last);
         let table_entry = Entry {
             at,
@@ -213,7 +213,7 @@ impl<'a> SubmitPlan<'a> {
             });
         }
         if let Some(links) = &job.links {
-            self.graph_tasks.insert(
+            self.linked_tasks.insert(
                 (work.table, links.number),
                 (TaskId(self.task_count + 1), job.at),
             );
@@ -224,7 +224,7 @@ impl<'a> SubmitPlan<'a> {
 
     fn add_links(&self, body: &mut TaskBody, work: &WorkSpec, links: &TaskLinks) {
         let dependency_on = |number: usize, kind| {
-            let (task, _) = self.graph_tasks[&(work.table, number)];
+            let (task, _) = self.linked_tasks[&(work.table, number)];
             Dependency {
                 first: task,
                 last: task,
@@ -234,15 +234,15 @@ impl<'a> SubmitPlan<'a> {
         // Suppose task B reads a file that task A writes. If both are submitted at the same time,
         // or the file stays at a site, B gets a dependency on A's output. Otherwise the user is
         // assumed to have downloaded the file, and uploads it as a plain input of B.
-        let submit_time = |number: usize| self.graph_tasks[&(work.table, number)].1;
-        let writer_of = |file: &LinkedFile| {
+        let submit_time = |number: usize| self.linked_tasks[&(work.table, number)].1;
+        let writer_to_depend_on = |file: &LinkedFile| {
             file.writer.filter(|writer| {
                 submit_time(*writer) == submit_time(links.number)
                     || location_of(file, work.keeps_intermediates).is_at_site()
             })
         };
         for input in &links.inputs {
-            match writer_of(input) {
+            match writer_to_depend_on(input) {
                 Some(writer) => body.dependencies.push(dependency_on(
                     writer,
                     DependencyKind::Output(input.name.clone()),
@@ -250,7 +250,7 @@ impl<'a> SubmitPlan<'a> {
                 None => body.inputs.push(named_input(work, input)),
             }
         }
-        let writers = BTreeSet::from_iter(links.inputs.iter().filter_map(writer_of));
+        let writers = BTreeSet::from_iter(links.inputs.iter().filter_map(writer_to_depend_on));
         body.dependencies.extend(
             links
                 .after

@@ -65,7 +65,7 @@ fn assert_attempts_add_up(report: &RunReport) {
     );
 }
 
-const TWO_CORES: &str = r#"
+const TWO_WORKERS: &str = r#"
 about = "Ten tasks of a minute on two workers."
 [[master]]
 name = "m"
@@ -83,7 +83,7 @@ at_once = 2
 
 #[test]
 fn ten_minutes_of_work_take_two_workers_five_minutes() {
-    let report = simulate(TWO_CORES, 1);
+    let report = simulate(TWO_WORKERS, 1);
     assert!(report.is_complete);
     assert_eq!(
         (report.submitted, report.assigned, report.received),
@@ -106,7 +106,7 @@ fn ten_minutes_of_work_take_two_workers_five_minutes() {
 
 #[test]
 fn t1_trace_is_determined_by_seed() {
-    let text = TWO_CORES.replace(
+    let text = TWO_WORKERS.replace(
         "run = \"1min\"",
         "run = { exponential = { mean = \"1min\" } }",
     );
@@ -117,14 +117,14 @@ fn t1_trace_is_determined_by_seed() {
 
 #[test]
 fn a_fast_machine_takes_less_time() {
-    let text = TWO_CORES.replace("machines = 2", "machines = 2\nspeed = { mean = 2.0 }");
+    let text = TWO_WORKERS.replace("machines = 2", "machines = 2\nspeed = { mean = 2.0 }");
     let report = simulate(&text, 1);
     assert!((150.0..151.0).contains(&report.makespan_s));
 }
 
 #[test]
 fn evicted_attempts_are_counted_and_rerun() {
-    let text = format!("{TWO_CORES}eviction = \"150s\"\nqueue = \"10s\"\nstays = \"1d\"\n");
+    let text = format!("{TWO_WORKERS}eviction = \"150s\"\nqueue = \"10s\"\nstays = \"1d\"\n");
     let report = simulate(&text, 1);
     assert!(report.is_complete);
     assert_eq!(report.received, 10);
@@ -137,7 +137,7 @@ fn evicted_attempts_are_counted_and_rerun() {
 #[test]
 fn worker_with_eviction_notice_returns_its_tasks() {
     let text = format!(
-        "{TWO_CORES}eviction = \"150s\"\nnotice = \"20s\"\nqueue = \"10s\"\nstays = \"1d\"\n"
+        "{TWO_WORKERS}eviction = \"150s\"\nnotice = \"20s\"\nqueue = \"10s\"\nstays = \"1d\"\n"
     );
     let report = simulate(&text, 1);
     assert!(report.is_complete);
@@ -147,7 +147,7 @@ fn worker_with_eviction_notice_returns_its_tasks() {
 
 #[test]
 fn events_add_and_remove_workers_and_keep_their_labels() {
-    let text = TWO_CORES.replace("at_once = 2", "at_once = 0")
+    let text = TWO_WORKERS.replace("at_once = 2", "at_once = 0")
         + r#"
 [[event]]
 at = "1min"
@@ -194,7 +194,7 @@ fn partitioned_site_keeps_working_without_losses() {
 
 #[test]
 fn crashed_master_recovers_from_its_journal() {
-    let text = TWO_CORES.to_owned()
+    let text = TWO_WORKERS.to_owned()
         + "[[event]]\nat = \"90s\"\nlabel = \"X\"\ndo = \"crash\"\nname = \"m\"\nlasts = \"30s\"\n";
     let report = simulate(&text, 3);
     assert!(report.is_complete);
@@ -205,7 +205,7 @@ fn crashed_master_recovers_from_its_journal() {
 
 #[test]
 fn exhausted_pool_ends_the_run_and_is_reported() {
-    let report = simulate(&format!("{TWO_CORES}walltime = \"150s\"\n"), 1);
+    let report = simulate(&format!("{TWO_WORKERS}walltime = \"150s\"\n"), 1);
     assert!(!report.is_complete);
     assert_eq!((report.assigned, report.received), (4, 4));
     let ended = report.ended_pools.iter().next();
@@ -215,17 +215,17 @@ fn exhausted_pool_ends_the_run_and_is_reported() {
 #[test]
 fn late_submits_and_long_tasks_complete() {
     for run in ["run = \"1min\"\nat = \"70d\"", "run = \"80d\""] {
-        let text = TWO_CORES.replace("run = \"1min\"", run);
+        let text = TWO_WORKERS.replace("run = \"1min\"", run);
         assert!(simulate(&text, 1).is_complete, "{run}");
     }
     // The simulation must also wait for a pool that opens late.
-    assert!(simulate(&format!("{TWO_CORES}from = \"300d\"\n"), 1).is_complete);
+    assert!(simulate(&format!("{TWO_WORKERS}from = \"300d\"\n"), 1).is_complete);
 }
 
 #[test]
 fn results_and_waits_are_shown_by_master_category_pool_and_site() {
-    let text =
-        TWO_CORES.to_owned() + "[[work]]\ncategory = \"d\"\ntasks = 2\nrun = \"3min\"\nfails = 1\n";
+    let text = TWO_WORKERS.to_owned()
+        + "[[work]]\ncategory = \"d\"\ntasks = 2\nrun = \"3min\"\nfails = 1\n";
     let report = simulate(&text, 1);
     let group = |by: &str, name: &str| {
         let mut groups = report.groups.iter();
@@ -257,7 +257,7 @@ fn results_and_waits_are_shown_by_master_category_pool_and_site() {
 
 #[test]
 fn evictions_below_a_foreman_are_reported_as_evictions() {
-    let text = TWO_CORES.replace("[[work]]", "[[site]]\nname = \"s\"\n[[work]]")
+    let text = TWO_WORKERS.replace("[[work]]", "[[site]]\nname = \"s\"\n[[work]]")
         + "site = \"s\"\neviction = \"150s\"\nqueue = \"10s\"\nstays = \"1d\"\n";
     let report = simulate(&text, 1);
     assert!(report.is_complete);
@@ -268,7 +268,7 @@ fn evictions_below_a_foreman_are_reported_as_evictions() {
 
 #[test]
 fn stragglers_are_judged_by_their_category() {
-    let mut text = TWO_CORES.replace("run =", "fast_abort = 2\nrun =");
+    let mut text = TWO_WORKERS.replace("run =", "fast_abort = 2\nrun =");
     text += "[[work]]\ncategory = \"d\"\ntasks = 20\nrun = \"3min\"\nfast_abort = 3\n";
     // The thresholds are 2 times 60 s, and 3 times 180 s.
     let thresholds: Vec<_> = simulate(&text, 1).abort_lines.into_iter().collect();
@@ -283,11 +283,11 @@ fn stragglers_are_judged_by_their_category() {
 #[test]
 fn on_demand_pool_starts_workers_for_waiting_tasks() {
     let pool_keys = "max_workers = 2\nbacklog = 2\nidle_timeout = \"1min\"\nqueue = \"30s\"\n";
-    let text = TWO_CORES.replace("at_once = 2\n", pool_keys)
+    let text = TWO_WORKERS.replace("at_once = 2\n", pool_keys)
         + "[[work]]\ncategory = \"late\"\nat = \"1h\"\ntasks = 1\nrun = \"1min\"\n";
     let report = simulate(&text, 1);
     assert!(report.is_complete);
-    let workers = |minute: u64| {
+    let workers_at_minute = |minute: u64| {
         let later = report
             .timeline
             .iter()
@@ -295,7 +295,11 @@ fn on_demand_pool_starts_workers_for_waiting_tasks() {
         later.map(|point| point.workers[0])
     };
     assert_eq!(
-        [workers(2), workers(30), workers(61)],
+        [
+            workers_at_minute(2),
+            workers_at_minute(30),
+            workers_at_minute(61)
+        ],
         [Some(2), Some(0), Some(1)]
     );
     let [time] = &report.pool_times[..] else {
@@ -314,7 +318,7 @@ fn idle_pool_keeps_min_workers() {
     let pool_keys = "max_workers = 2\nmin_workers = 1\nidle_timeout = \"1min\"\n";
     let text = format!(
         "span = \"2h\"{}",
-        TWO_CORES.replace("at_once = 2\n", pool_keys)
+        TWO_WORKERS.replace("at_once = 2\n", pool_keys)
     );
     let report = simulate(&text, 1);
     let last = report.timeline.last().map(|point| point.workers.clone());
@@ -492,7 +496,7 @@ fn long_tasks_after_many_quick_ones_are_shared_out() {
 fn closing_hours_and_outages_evict_all_workers() {
     // The pool is open until 04:00 and again from 20:00. Each worker has three tasks of three
     // hours.
-    let text = TWO_CORES
+    let text = TWO_WORKERS
         .replace("tasks = 10", "tasks = 6")
         .replace("run = \"1min\"", "run = \"3h\"")
         + "hours = \"20:00-04:00\"\n";
@@ -507,7 +511,7 @@ fn closing_hours_and_outages_evict_all_workers() {
     assert_eq!(report.losses["evicted"], 2);
     // Four tasks finish in each 150 s between outages. Ten tasks therefore take two cycles of 750 s
     // plus one minute, and each outage evicts two tasks.
-    let text = TWO_CORES.to_owned() + "outages = { every = \"150s\", lasts = \"10min\" }\n";
+    let text = TWO_WORKERS.to_owned() + "outages = { every = \"150s\", lasts = \"10min\" }\n";
     let report = simulate(&text, 1);
     assert!(report.is_complete);
     assert_eq!(report.losses["evicted"], 4);
@@ -521,7 +525,7 @@ fn closing_hours_and_outages_evict_all_workers() {
 #[test]
 fn hung_tasks_are_ended_by_fast_abort_and_never_without_it() {
     let run_with_hangs = |extra_keys: &str| {
-        let text = TWO_CORES.replace(
+        let text = TWO_WORKERS.replace(
             "tasks = 10",
             &format!("tasks = 200\nhangs = 0.05\n{extra_keys}"),
         );
@@ -540,7 +544,7 @@ fn hung_tasks_are_ended_by_fast_abort_and_never_without_it() {
 #[test]
 fn master_cpu_cost_limits_throughput() {
     let makespan_with = |cost: &str| {
-        let text = TWO_CORES
+        let text = TWO_WORKERS
             .replace(
                 "link = { latency = \"0s\" }",
                 &format!("link = {{ latency = \"0s\" }}\n{cost}"),

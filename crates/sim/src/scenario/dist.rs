@@ -83,7 +83,7 @@ impl Dist {
                 let variance = ln(1.0 + ratio * ratio);
                 to_span(mean.secs() * exp(variance.sqrt() * draw_normal(rng) - variance / 2.0))
             }
-            Dist::Measured(trace) => *rng.pick(trace.values()),
+            Dist::Measured(measured) => *rng.pick(measured.values()),
         }
     }
 
@@ -95,7 +95,7 @@ impl Dist {
             | Dist::Weibull { mean, .. }
             | Dist::Gamma { mean, .. }
             | Dist::Lognormal { mean, .. } => mean.0,
-            Dist::Measured(trace) => trace.mean(),
+            Dist::Measured(measured) => measured.mean(),
         }
     }
 }
@@ -184,15 +184,15 @@ mod tests {
 
     /// Distributions with their means and standard deviations in seconds.
     fn cases() -> Vec<(Dist, f64, f64)> {
-        let [mean, sd] = [600, 1_200].map(|seconds| Duration(Span::secs(seconds)));
+        let [mean, long] = [600, 1_200].map(|seconds| Duration(Span::secs(seconds)));
         let zero = Duration::default();
-        let trace = MeasuredTimes::read("60\n120\n180\n", None).unwrap();
+        let measured = MeasuredTimes::read("60\n120\n180\n", None).unwrap();
         vec![
             (Dist::Fixed(mean), 600.0, 0.0),
             (
                 Dist::Uniform {
                     low: mean,
-                    high: sd,
+                    high: long,
                 },
                 900.0,
                 600.0 / 12_f64.sqrt(),
@@ -201,12 +201,30 @@ mod tests {
             // The factors are the ratios of standard deviation to mean for these shapes.
             (Dist::Weibull { mean, shape: 2.0 }, 600.0, 600.0 * 0.5227),
             (Dist::Weibull { mean, shape: 0.7 }, 600.0, 600.0 * 1.4624),
-            (Dist::Gamma { mean: sd, sd: mean }, 1_200.0, 600.0),
-            (Dist::Gamma { mean, sd }, 600.0, 1_200.0),
+            (
+                Dist::Gamma {
+                    mean: long,
+                    sd: mean,
+                },
+                1_200.0,
+                600.0,
+            ),
+            (Dist::Gamma { mean, sd: long }, 600.0, 1_200.0),
             (Dist::Gamma { mean, sd: zero }, 600.0, 0.0),
-            (Dist::Lognormal { mean: sd, sd: mean }, 1_200.0, 600.0),
+            (
+                Dist::Lognormal {
+                    mean: long,
+                    sd: mean,
+                },
+                1_200.0,
+                600.0,
+            ),
             (Dist::Lognormal { mean, sd: zero }, 600.0, 0.0),
-            (Dist::Measured(trace), 120.0, 60.0 * (2.0_f64 / 3.0).sqrt()),
+            (
+                Dist::Measured(measured),
+                120.0,
+                60.0 * (2.0_f64 / 3.0).sqrt(),
+            ),
         ]
     }
 

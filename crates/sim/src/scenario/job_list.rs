@@ -2,7 +2,7 @@
 //! supported formats are CSV tables, Slurm accounting records, job logs, the Standard Workload
 //! Format (SWF), Work Queue transaction logs, and WfFormat workflows.
 //!
-//! Each format's parser returns [`FoundJobs`]. [`read`] resolves their dependencies and builds a
+//! Each format's parser returns [`ParsedJobs`]. [`read`] resolves their dependencies and builds a
 //! [`JobList`] in row order. A job and its files are identified by their position in that list.
 
 mod cells;
@@ -150,7 +150,7 @@ pub enum InvalidJobs {
 
 /// A parsed job whose dependencies are not yet resolved.
 #[derive(Clone, Debug, Default)]
-pub struct FoundJob {
+pub struct ParsedJob {
     pub kind: JobKind,
     pub job: ListedTask,
     /// The names of the job, its predecessors and its files.
@@ -159,32 +159,32 @@ pub struct FoundJob {
 
 /// The jobs of an input, with notes on how they were read.
 #[derive(Default)]
-struct FoundJobs {
-    jobs: Vec<FoundJob>,
+struct ParsedJobs {
+    jobs: Vec<ParsedJob>,
     /// The lines that list the used and the ignored columns.
-    columns: Vec<String>,
+    column_notes: Vec<String>,
     /// The number of rows that were skipped or changed, by reason.
-    counts: BTreeMap<&'static str, u64>,
+    rows_by_reason: BTreeMap<&'static str, u64>,
 }
 
-impl FoundJobs {
+impl ParsedJobs {
     const NEVER_RAN: &str = "jobs skipped because they never ran";
 
-    fn count(&mut self, reason: &'static str) {
-        *self.counts.entry(reason).or_default() += 1;
+    fn count_row(&mut self, reason: &'static str) {
+        *self.rows_by_reason.entry(reason).or_default() += 1;
     }
 
     /// Adds a job from a batch system's records. A recorded job may have run for longer than its
     /// `time_limit`. The limit is then raised to the run time, so that the simulated job can
     /// finish.
-    fn push_recorded(&mut self, mut found: FoundJob, time_limit: Option<Span>) {
+    fn push_recorded(&mut self, mut parsed: ParsedJob, time_limit: Option<Span>) {
         if let Some(limit) = time_limit.filter(|limit| limit.0 > 0) {
-            if limit < found.job.run_time {
-                self.count("time limits raised to the recorded run time");
+            if limit < parsed.job.run_time {
+                self.count_row("time limits raised to the recorded run time");
             }
-            found.kind.time_limit = Some(limit.max(found.job.run_time));
+            parsed.kind.time_limit = Some(limit.max(parsed.job.run_time));
         }
-        self.jobs.push(found);
+        self.jobs.push(parsed);
     }
 }
 
@@ -195,7 +195,7 @@ impl FoundJobs {
 /// Fails if there are no jobs, or invalid ones.
 pub fn read(name: &str, text: &str, defaults: &JobKind) -> Result<JobList, InvalidJobs> {
     let text = text.trim_start_matches(BYTE_ORDER_MARK);
-    let mut parsed = FoundJobs::default();
+    let mut parsed = ParsedJobs::default();
     if wfformat::is_json(text) {
         parsed.jobs = wfformat::read(text, defaults)?;
     } else if transactions::is_log(text) {
@@ -210,17 +210,17 @@ pub fn read(name: &str, text: &str, defaults: &JobKind) -> Result<JobList, Inval
     if parsed.jobs.len() > JOBS_MAX {
         return Err(InvalidJobs::TooMany);
     }
-    let first = parsed.jobs.iter().map(|parsed| parsed.job.at).min();
-    let offset = time_origin(first.ok_or(InvalidJobs::Empty)?);
+    let earliest_submit = parsed.jobs.iter().map(|parsed| parsed.job.at).min();
+    let offset = time_origin(earliest_submit.ok_or(InvalidJobs::Empty)?);
     graph::link(&mut parsed.jobs)?;
     check_submitters(&parsed.jobs)?;
     let counts = parsed
-        .counts
+        .rows_by_reason
         .iter()
         .map(|(reason, count)| format!("{reason}: {count}"));
     let mut list = JobList {
         description: parsed
-            .columns
+            .column_notes
             .into_iter()
             .chain(counts)
             .map(|line| format!("{name}: {line}"))
@@ -231,7 +231,7 @@ pub fn read(name: &str, text: &str, defaults: &JobKind) -> Result<JobList, Inval
         parsed
             .jobs
             .into_iter()
-            .map(|FoundJob { kind, mut job, .. }| {
+            .map(|ParsedJob { kind, mut job, .. }| {
                 job.at = job.at - offset;
                 (kind, job)
             }),
@@ -241,14 +241,14 @@ pub fn read(name: &str, text: &str, defaults: &JobKind) -> Result<JobList, Inval
 
 /// Checks that no job depends on another submitter's job, because a simulated user knows only their
 /// own tasks.
-fn check_submitters(jobs: &[FoundJob]) -> Result<(), InvalidJobs> {
-    for (found, number) in jobs.iter().zip(1..) {
-        let Some(links) = &found.job.links else {
+fn check_submitters(jobs: &[ParsedJob]) -> Result<(), InvalidJobs> {
+    for (parsed, number) in jobs.iter().zip(1..) {
+        let Some(links) = &parsed.job.links else {
             continue;
         };
         let writers = links.inputs.iter().filter_map(|input| input.writer);
         let mut predecessors = writers.chain(links.after.iter().copied());
-        if predecessors.any(|predecessor| jobs[predecessor].kind.submitter != found.kind.submitter)
+        if predecessors.any(|predecessor| jobs[predecessor].kind.submitter != parsed.kind.submitter)
         {
             return Err(InvalidJobs::OtherSubmitter(number));
         }

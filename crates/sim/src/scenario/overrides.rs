@@ -63,15 +63,15 @@ impl<'d> OverrideSet<'d> {
         self.settable.insert(path.to_owned());
         self.settable.extend(bare.map(str::to_owned));
         let mut last = None;
-        for (change, used) in self.all.iter().zip(&mut self.used) {
+        for (candidate, used) in self.all.iter().zip(&mut self.used) {
             // A dotted key such as `link.latency` matches every path that ends with it.
-            let is_suffix = change.key.contains('.')
+            let is_suffix = candidate.key.contains('.')
                 && path
-                    .strip_suffix(change.key)
+                    .strip_suffix(candidate.key)
                     .is_some_and(|prefix| prefix.ends_with('.'));
-            if change.key == path || is_suffix || Some(change.key) == bare {
+            if candidate.key == path || is_suffix || Some(candidate.key) == bare {
                 *used = true;
-                last = Some((change.text.as_str(), &change.value));
+                last = Some((candidate.text.as_str(), &candidate.value));
             }
         }
         last
@@ -79,8 +79,8 @@ impl<'d> OverrideSet<'d> {
 
     /// Returns whether an override sets a key inside the table at `path`.
     pub fn has_key_below(&self, path: &str) -> bool {
-        self.all.iter().any(|change| {
-            let rest = change.key.strip_prefix(path);
+        self.all.iter().any(|candidate| {
+            let rest = candidate.key.strip_prefix(path);
             rest.is_some_and(|rest| rest.starts_with('.'))
         })
     }
@@ -88,18 +88,18 @@ impl<'d> OverrideSet<'d> {
     /// Fails if an override matched no key.
     pub fn check_all_used(&self) -> Result<(), InvalidScenario> {
         let unused = self.all.iter().zip(&self.used).find(|(_, used)| !**used);
-        let Some((change, _)) = unused else {
+        let Some((unmatched, _)) = unused else {
             return Ok(());
         };
-        let is_path = change.key.contains('.');
+        let is_path = unmatched.key.contains('.');
         let candidates = self.settable.iter().map(String::as_str);
         let suggestions = nearest_words(
-            change.key,
+            unmatched.key,
             candidates.filter(|key| key.contains('.') == is_path),
         );
-        Err(SourceLocation::Override(&change.text).error(format!(
+        Err(SourceLocation::Override(&unmatched.text).error(format!(
             "the scenario has no key `{}` to set; the nearest are {suggestions}",
-            change.key
+            unmatched.key
         )))
     }
 }
@@ -129,8 +129,8 @@ pub fn sweep(specs: &[String]) -> Result<Vec<Vec<Override>>, InvalidScenario> {
             .iter()
             .flat_map(|run| {
                 values.iter().map(|value| {
-                    let change = (key.to_owned(), value.clone());
-                    run.iter().cloned().chain([change]).collect()
+                    let pair = (key.to_owned(), value.clone());
+                    run.iter().cloned().chain([pair]).collect()
                 })
             })
             .collect();
@@ -186,9 +186,9 @@ pub(super) fn variants(text: &str) -> Result<Vec<Variant>, InvalidScenario> {
     };
     let table = entry.get_ref().as_table();
     let mut found = Vec::new();
-    for (name, changes) in table.ok_or_else(|| format_error(entry.span().start))? {
-        let table = changes.get_ref().as_table();
-        let table = table.ok_or_else(|| format_error(changes.span().start))?;
+    for (name, overrides) in table.ok_or_else(|| format_error(entry.span().start))? {
+        let table = overrides.get_ref().as_table();
+        let table = table.ok_or_else(|| format_error(overrides.span().start))?;
         let offset = name.span().start;
         found.push((offset, (name.get_ref().to_string(), flatten(text, table))));
     }
@@ -212,7 +212,7 @@ fn flatten(text: &str, table: &DeTable<'_>) -> Vec<(String, String)> {
         }
     }
     flat.sort_by_key(|(offset, _)| *offset);
-    flat.into_iter().map(|(_, change)| change).collect()
+    flat.into_iter().map(|(_, pair)| pair).collect()
 }
 
 /// The maximum number of runs in a sweep. At a second each, they take about a quarter of an hour.

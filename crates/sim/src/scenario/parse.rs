@@ -122,11 +122,12 @@ pub(super) fn load(
 ) -> Result<Scenario, InvalidScenario> {
     let document =
         DeTable::parse(text).map_err(|error| InvalidScenario::invalid_toml(text, &error))?;
-    let changes: Vec<ParsedOverride<'_>> = override_pairs.iter().map(ParsedOverride::new).collect();
+    let parsed_overrides: Vec<ParsedOverride<'_>> =
+        override_pairs.iter().map(ParsedOverride::new).collect();
     let ends = text.bytes().enumerate().filter(|(_, byte)| *byte == b'\n');
     let mut context = LoadContext {
         line_ends: ends.map(|(at, _)| at).collect(),
-        overrides: OverrideSet::new(&changes),
+        overrides: OverrideSet::new(&parsed_overrides),
         read,
         files: BTreeMap::new(),
         entry_locations: Vec::new(),
@@ -167,7 +168,7 @@ fn scenario(mut keys: TableReader<'_, '_>) -> Result<Scenario, InvalidScenario> 
         notes.extend(work_notes);
     }
     let events = keys.each("event", "label", event)?;
-    keys.refuse_unknown()?;
+    keys.reject_unknown_keys()?;
     for (list, is_empty) in [
         ("master", masters.is_empty()),
         ("pool", pools.is_empty()),
@@ -181,7 +182,7 @@ fn scenario(mut keys: TableReader<'_, '_>) -> Result<Scenario, InvalidScenario> 
     Ok(Scenario {
         about,
         span,
-        claims,
+        published_figures: claims,
         masters,
         work,
         sites,
@@ -264,7 +265,7 @@ fn pool(mut keys: TableReader<'_, '_>) -> Result<PoolSpec, InvalidScenario> {
         },
         machines,
         total_workers,
-        unused_share: keys.number("unused", 0.0..=UNUSED_MAX)?.unwrap_or(0.0),
+        unavailable_share: keys.number("unused", 0.0..=UNUSED_MAX)?.unwrap_or(0.0),
         speed: if keys.has("speed") {
             Some(speed(keys.table("speed")?)?)
         } else {
@@ -289,7 +290,7 @@ fn pool(mut keys: TableReader<'_, '_>) -> Result<PoolSpec, InvalidScenario> {
         },
         hosts,
         restart_period: keys.dist("stays")?,
-        kept: on_demand_options(&mut keys)?,
+        on_demand: on_demand_options(&mut keys)?,
     };
     keys.finish().map(|()| spec)
 }

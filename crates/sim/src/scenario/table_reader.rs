@@ -33,7 +33,7 @@ pub(super) struct TableReader<'r, 'd> {
     path: String,
     /// Which forms of override apply to this table.
     override_forms: OverrideForms,
-    known_keys: Vec<&'static str>,
+    requested_keys: Vec<&'static str>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,7 +61,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
             title: "the scenario".to_owned(),
             path: String::new(),
             override_forms: OverrideForms::Bare,
-            known_keys: Vec::new(),
+            requested_keys: Vec::new(),
         }
     }
 
@@ -386,7 +386,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
             table,
             location,
             override_forms: OverrideForms::Bare,
-            known_keys: Vec::new(),
+            requested_keys: Vec::new(),
         })
     }
 
@@ -405,7 +405,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
         label: &'static str,
         mut read: impl FnMut(TableReader<'_, 'd>) -> Result<T, InvalidScenario>,
     ) -> Result<Vec<T>, InvalidScenario> {
-        self.known_keys.push(key);
+        self.requested_keys.push(key);
         let Some((location, value)) = self.find_in_file(key) else {
             return Ok(Vec::new());
         };
@@ -426,7 +426,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
                 table: Some(table),
                 location,
                 override_forms: OverrideForms::Bare,
-                known_keys: Vec::new(),
+                requested_keys: Vec::new(),
             })?);
         }
         Ok(items)
@@ -448,11 +448,11 @@ impl<'r, 'd> TableReader<'r, 'd> {
 
     /// Consumes the reader. Fails if the table has a key that was not requested.
     pub fn finish(self) -> Result<(), InvalidScenario> {
-        self.refuse_unknown()
+        self.reject_unknown_keys()
     }
 
     /// Fails if the table has a key that was not requested.
-    pub fn refuse_unknown(&self) -> Result<(), InvalidScenario> {
+    pub fn reject_unknown_keys(&self) -> Result<(), InvalidScenario> {
         match self.unknown_keys().next() {
             None => Ok(()),
             Some(key) => Err(self.unknown_key_error(key)),
@@ -471,7 +471,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
 
     /// Accepts a key that is read elsewhere.
     pub fn ignore(&mut self, key: &'static str) {
-        self.known_keys.push(key);
+        self.requested_keys.push(key);
     }
 
     fn get<T>(
@@ -488,11 +488,11 @@ impl<'r, 'd> TableReader<'r, 'd> {
     }
 
     /// Returns the value from an override, or else from the file.
-    fn find_value(&mut self, key: &'static str, reach: OverrideForms) -> Option<FoundValue<'d>> {
-        self.known_keys.push(key);
+    fn find_value(&mut self, key: &'static str, forms: OverrideForms) -> Option<FoundValue<'d>> {
+        self.requested_keys.push(key);
         // `[claims]` holds published results to compare with. An override without a path, such as
         // `workers=10`, must not change them.
-        let bare = (reach == OverrideForms::Bare && self.path != "claims").then_some(key);
+        let bare = (forms == OverrideForms::Bare && self.path != "claims").then_some(key);
         match self
             .context
             .overrides
@@ -526,7 +526,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
         let keys = self.table.map(|table| table.keys());
         keys.into_iter()
             .flatten()
-            .filter(|key| !self.known_keys.contains(&key.get_ref().as_ref()))
+            .filter(|key| !self.requested_keys.contains(&key.get_ref().as_ref()))
     }
 
     /// Returns the error for a missing or misspelled `key`.
@@ -541,7 +541,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
     }
 
     fn unknown_key_error(&self, key: &Spanned<DeString<'_>>) -> InvalidScenario {
-        let suggestion = suggest(key.get_ref(), self.known_keys.iter().copied());
+        let suggestion = suggest(key.get_ref(), self.requested_keys.iter().copied());
         self.context
             .locate(self.location, key.span())
             .error(format!(

@@ -13,7 +13,7 @@ fn a_scenario_is_read_with_its_defaults() {
     let scenario = Scenario::parse(SMALL).unwrap();
     assert_eq!(scenario.about, "small");
     assert_eq!(scenario.span, Some(Duration(Span::secs(86_400))));
-    assert_eq!(scenario.claims["assigned"], 10.0);
+    assert_eq!(scenario.published_figures["assigned"], 10.0);
     assert_eq!(scenario.masters[0].count, 1);
     assert_eq!(scenario.masters[0].link.latency.0, Span::millis(20));
     let site = &scenario.sites[0];

@@ -28,10 +28,10 @@ impl Scenario {
 
 impl PoolSpec {
     /// Returns a copy of this pool with one site's share of the workers. For example, 10 workers
-    /// over 3 sites give shares of 4, 3 and 3. `number` counts from 0.
-    pub fn at_site(&self, number: u32, count: u32) -> PoolSpec {
+    /// over 3 sites give shares of 4, 3 and 3. `site_index` counts from 0.
+    pub fn at_site(&self, site_index: u32, site_count: u32) -> PoolSpec {
         let share = self.total_workers.map_or(u32::MAX, |total| {
-            total / count + u32::from(number < total % count)
+            total / site_count + u32::from(site_index < total % site_count)
         });
         PoolSpec {
             initial_workers: self.initial_workers.min(share),

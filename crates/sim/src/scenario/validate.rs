@@ -247,15 +247,15 @@ impl Validator<'_, '_> {
                 );
                 return Err(self.error_at("pool", index, message));
             }
-            let is_added = self.scenario.events.iter().any(|event| {
+            let has_add_event = self.scenario.events.iter().any(|event| {
                 let action = &event.action;
                 matches!(action, EventAction::Add { pool: name, .. } if *name == pool.name)
             });
             if pool.initial_workers == 0
                 && pool.request_interval.is_none()
-                && pool.kept.is_none()
+                && pool.on_demand.is_none()
                 && pool.hosts.is_none()
-                && !is_added
+                && !has_add_event
             {
                 let message = format!(
                     "pool `{}` never has a worker: it needs `at_once`, `every`, `max_workers`, `hosts` or an event that adds some",
@@ -281,10 +281,10 @@ impl Validator<'_, '_> {
             self.check_work_references(index)
                 .map_err(|message| self.error_at("work", index, message))?;
             for master in masters {
-                for (number, kind) in work.kinds().iter().enumerate() {
+                for (kind_index, kind) in work.kinds().iter().enumerate() {
                     self.check_task_fits(work, kind, master)
                         .map_err(|message| {
-                            let job = work.listed().iter().find(|job| job.kind == number);
+                            let job = work.listed().iter().find(|job| job.kind == kind_index);
                             let id = job.map(|job| format!(" (job {:?} of the list)", job.id));
                             self.error_at("work", index, message + &id.unwrap_or_default())
                         })?;
@@ -321,7 +321,7 @@ impl Validator<'_, '_> {
             }
         }
         let is_known = |name: &&String| {
-            let is_host = |pool: &PoolSpec| {
+            let is_machine = |pool: &PoolSpec| {
                 // `is_member_name` expects no number if the count is 1. But even a pool's only
                 // machine is numbered, as in `lab-m1`, so pass a count of at least 2.
                 is_member_name(name, &format!("{}-m", pool.name), pool.machines.max(2))
@@ -331,7 +331,7 @@ impl Validator<'_, '_> {
                 .any(|site| is_member_name(name, &site.name, site.count))
                 || pools
                     .iter()
-                    .any(|pool| pool.site.is_none() && pool.name == **name || is_host(pool))
+                    .any(|pool| pool.site.is_none() && pool.name == **name || is_machine(pool))
         };
         work.preferred.iter().find(|name| !is_known(name)).map_or(Ok(()), |name| {
             Err(format!("`prefer` of work `{category}` has `{name}`, which is not a site, a pool without a site, or a machine such as `{}-m1`", pools[0].name))
@@ -349,7 +349,7 @@ impl Validator<'_, '_> {
             .scenario
             .pools
             .iter()
-            .filter(|pool| self.is_served_by(master, pool))
+            .filter(|pool| self.can_use_pool(master, pool))
             .collect();
         if pools.is_empty() {
             return Err(format!(
@@ -401,7 +401,7 @@ impl Validator<'_, '_> {
         }
     }
 
-    fn is_served_by(&self, master: &MasterSpec, pool: &PoolSpec) -> bool {
+    fn can_use_pool(&self, master: &MasterSpec, pool: &PoolSpec) -> bool {
         let Some(name) = &pool.site else {
             return true;
         };

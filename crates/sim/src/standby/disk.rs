@@ -37,14 +37,14 @@ impl Record {
 
     pub fn decode(bytes: &[u8]) -> Record {
         let packed = u128::from_le_bytes(bytes.try_into().expect("an encoded record has 16 bytes"));
-        let fact = match (packed >> 32) as u32 {
+        let kind = match (packed >> 32) as u32 {
             0 => RecordKind::Opened(Epoch(packed as u32)),
             1 => RecordKind::Names(packed as u8),
             _ => RecordKind::Releases(packed as u8),
         };
         Record {
             id: (packed >> 64) as u64,
-            fact,
+            fact: kind,
         }
     }
 }
@@ -89,7 +89,7 @@ impl Disk {
     }
 
     pub fn epoch(&self) -> Epoch {
-        let opened = self
+        let latest = self
             .journal
             .iter()
             .rev()
@@ -97,7 +97,7 @@ impl Disk {
                 RecordKind::Opened(epoch) => Some(epoch),
                 RecordKind::Names(_) | RecordKind::Releases(_) => None,
             });
-        opened.unwrap_or_default()
+        latest.unwrap_or_default()
     }
 
     /// Returns a file that the journal needs and the disk lacks.
@@ -115,7 +115,7 @@ pub(super) fn is_needed<'a>(
     file: u8,
 ) -> bool {
     let mentions_file =
-        |fact: &RecordKind| *fact == RecordKind::Names(file) || *fact == RecordKind::Releases(file);
+        |kind: &RecordKind| *kind == RecordKind::Names(file) || *kind == RecordKind::Releases(file);
     records.rev().map(|record| record.fact).find(mentions_file) == Some(RecordKind::Names(file))
 }
 

@@ -43,13 +43,13 @@ pub(super) enum Process {
 }
 
 pub(super) struct PrimaryProcess {
-    pub machine: Primary,
+    pub state_machine: Primary,
     /// A counter that increases each time a primary starts.
     pub epoch: Epoch,
     /// The records that are not on disk yet.
     pub unwritten: Vec<Record>,
     /// The number of acknowledged records.
-    acknowledged: usize,
+    acknowledged_count: usize,
     /// The changes that the standby has not confirmed yet.
     pub backlog: Option<Backlog>,
     /// Streams the changes to the standby, while one is connected.
@@ -85,10 +85,17 @@ impl Host {
 
 impl World {
     /// Starts a primary on a host's disk. A standby that takes over has already registered a
-    /// process ID in the catalog, and passes it as `promoted`. Otherwise, the process gets a random
+    /// process ID in the catalog, and passes it as `promoted_process_id`. Otherwise, the process gets a random
     /// ID.
-    pub fn start_primary(&mut self, host: usize, promoted: Option<u64>) -> Result<(), Finding> {
-        let (process_id, id) = (promoted.unwrap_or_else(|| self.rng.next()), self.rng.next());
+    pub fn start_primary(
+        &mut self,
+        host: usize,
+        promoted_process_id: Option<u64>,
+    ) -> Result<(), Finding> {
+        let (process_id, record_id) = (
+            promoted_process_id.unwrap_or_else(|| self.rng.next()),
+            self.rng.next(),
+        );
         let host = &mut self.hosts[host];
         self.history.start_primary(process_id, &host.disk)?;
         let epoch = Epoch(host.disk.epoch().0 + 1);
@@ -101,7 +108,7 @@ impl World {
         };
         (host.process_id, host.disk.role) = (process_id, Role::Alone);
         host.process = Process::Primary(Box::new(PrimaryProcess {
-            machine: Primary::new(
+            state_machine: Primary::new(
                 host.clock(self.now),
                 PrimaryConfig {
                     own,
@@ -110,10 +117,10 @@ impl World {
             ),
             epoch,
             unwritten: vec![Record {
-                id,
+                id: record_id,
                 fact: RecordKind::Opened(epoch),
             }],
-            acknowledged: 0,
+            acknowledged_count: 0,
             backlog: None,
             sender: None,
             standby_files: BTreeSet::new(),
@@ -199,7 +206,7 @@ impl World {
             disk.journal.append(&mut primary.unwritten);
         }
         let file = self.rng.below(FILE_COUNT.into()) as u8;
-        let (acknowledged, unacknowledged) = disk.journal.split_at(primary.acknowledged);
+        let (acknowledged, unacknowledged) = disk.journal.split_at(primary.acknowledged_count);
         // Delete the file only if its release is acknowledged and no later record references it.
         let is_referenced_again = unacknowledged
             .iter()
@@ -212,7 +219,7 @@ impl World {
             primary
                 .backlog
                 .iter_mut()
-                .for_each(|backlog| backlog.push_forget(digest_of(file)));
+                .for_each(|backlog| backlog.push_deletion(digest_of(file)));
         }
         if self.rng.permille(500) {
             let file = self.rng.below(FILE_COUNT.into()) as u8;
@@ -249,10 +256,10 @@ impl World {
         let last_appended = Lsn(disk.last_lsn().0 + primary.unwritten.len() as u64);
         let mut outputs = Vec::new();
         primary
-            .machine
+            .state_machine
             .handle(now, PrimaryInput::Appended(last_appended), &mut outputs);
-        primary.machine.handle(now, input, &mut outputs);
-        primary.machine.check();
+        primary.state_machine.handle(now, input, &mut outputs);
+        primary.state_machine.check();
         outputs
             .into_iter()
             .for_each(|output| self.perform(host, last_appended, output));
@@ -322,28 +329,30 @@ impl World {
         else {
             return Ok(());
         };
-        if let Some((backlog, confirmed)) =
-            primary.backlog.as_mut().zip(primary.machine.confirmed())
+        if let Some((backlog, confirmed)) = primary
+            .backlog
+            .as_mut()
+            .zip(primary.state_machine.confirmed())
         {
             backlog.release(confirmed);
         }
-        let is_blocked = primary.machine.standby_state() == Some(StandbyState::Blocking);
+        let is_blocked = primary.state_machine.standby_state() == Some(StandbyState::Blocking);
         // Two mutants acknowledge records without waiting for the standby.
         let ignores_standby = self.mutant == Some(StandbyMutant::AcknowledgeBeforeMirror)
             || is_blocked && self.mutant == Some(StandbyMutant::AloneWithoutCatalog);
         let limit = if ignores_standby {
             disk.last_lsn()
         } else {
-            primary.machine.ack_limit().min(disk.last_lsn())
+            primary.state_machine.ack_limit().min(disk.last_lsn())
         };
-        if primary.acknowledged >= limit.0 as usize {
+        if primary.acknowledged_count >= limit.0 as usize {
             return Ok(());
         }
-        for index in primary.acknowledged..limit.0 as usize {
+        for index in primary.acknowledged_count..limit.0 as usize {
             self.history
                 .acknowledge(*process_id, index, disk.journal[index])?;
         }
-        primary.acknowledged = limit.0 as usize;
+        primary.acknowledged_count = limit.0 as usize;
         self.check_in_sync()
     }
 

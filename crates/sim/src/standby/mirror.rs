@@ -58,7 +58,7 @@ impl Sender {
 }
 
 pub(super) struct StandbyProcess {
-    machine: Standby,
+    state_machine: Standby,
     link: Option<LinkId>,
     last_heartbeat_at: Time,
     /// The mirror's ID and the primary's epoch, from the `Start` message on this link. The epoch
@@ -158,7 +158,7 @@ impl World {
             local_copy(&host.disk),
         );
         host.process = Process::Standby(Box::new(StandbyProcess {
-            machine,
+            state_machine: machine,
             link: None,
             last_heartbeat_at: self.now,
             announced_mirror: None,
@@ -310,8 +310,8 @@ impl World {
             return Ok(());
         };
         let mut outputs = Vec::new();
-        standby.machine.handle(now, input, &mut outputs);
-        standby.machine.check();
+        standby.state_machine.handle(now, input, &mut outputs);
+        standby.state_machine.check();
         for output in outputs {
             match output {
                 StandbyOutput::Catalog(call) => self.call_catalog(host, call),

@@ -112,7 +112,7 @@ impl World {
         }
         let is_in_sync = |host: &Host| {
             host.primary().is_some_and(|primary| {
-                primary.machine.standby_state() == Some(StandbyState::InSync)
+                primary.state_machine.standby_state() == Some(StandbyState::InSync)
             })
         };
         if self.history.acknowledged.len() == acknowledged_before

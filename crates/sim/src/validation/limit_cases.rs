@@ -17,7 +17,7 @@ use super::model::{HostParameters, MASTER, SUBMIT_AT};
 use super::tasks::contents;
 use super::wide_area::{SITE_WORKER_CORES, SITE_WORKERS, WideAreaLink};
 use crate::chaos_task::path;
-use crate::scenario::{Costs, FoundJob, JobKind, ListedTask, NamedFile, TaskNames, write_table};
+use crate::scenario::{Costs, JobKind, ListedTask, NamedFile, ParsedJob, TaskNames, write_table};
 
 /// The number of workers that saturates a slowed master, which gets only a fraction of a core.
 pub const MANY_WORKERS: u32 = 300;
@@ -101,9 +101,9 @@ impl LimitCase {
     }
 
     /// Generates the workload's tasks in layers. Each task of a later layer reads outputs of the
-    /// previous layer. `tasks` overrides the total number of tasks. A `FoundJob` is one task in the
+    /// previous layer. `tasks` overrides the total number of tasks. A `ParsedJob` is one task in the
     /// format of a job list.
-    pub fn layers(self, tasks: Option<u32>, seed: u64) -> Vec<Vec<FoundJob>> {
+    pub fn layers(self, tasks: Option<u32>, seed: u64) -> Vec<Vec<ParsedJob>> {
         let (default_count, layer_count, mean_ms, bytes) = match self {
             LimitCase::Flat | LimitCase::Foremen => (6_000, 1, 500, 0),
             LimitCase::Link => (160, 1, 500, 100_000),
@@ -135,7 +135,7 @@ impl LimitCase {
                 outputs: vec![file(format!("out{number}"))],
                 ..TaskNames::default()
             };
-            FoundJob {
+            ParsedJob {
                 kind: JobKind {
                     category: "validation".to_owned(),
                     cores: 1,
@@ -156,7 +156,7 @@ impl LimitCase {
     /// Returns the workload's scenario as TOML.
     pub fn to_toml(
         self,
-        layers: &[Vec<FoundJob>],
+        layers: &[Vec<ParsedJob>],
         host: &HostParameters,
         master: Option<SlowMaster>,
     ) -> String {
@@ -202,11 +202,11 @@ impl LimitCase {
 /// # Errors
 /// Returns any error from `store`.
 pub fn real_tasks<E>(
-    layers: &[Vec<FoundJob>],
+    layers: &[Vec<ParsedJob>],
     mut store: impl FnMut(Digest, &[u8]) -> Result<(), E>,
 ) -> Result<Vec<Vec<TaskBody>>, E> {
     let (mut writers, mut task_id) = (BTreeMap::new(), 0);
-    let mut body_of = |entry: &FoundJob| {
+    let mut body_of = |entry: &ParsedJob| {
         task_id += 1;
         // The script receives the run time in seconds as `$0`.
         let (mut body, mut script) = (TaskBody::default(), "sleep $0".to_owned());

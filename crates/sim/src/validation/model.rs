@@ -229,10 +229,10 @@ mod tests {
         for kind in WorkloadKind::ALL {
             let workload = Workload::new(kind, Some(20), 0);
             let model = Model::new(&workload, &HOST, |n| format!("site-{n}"));
-            let [(_, toml), (trace, lengths)] = model.files();
+            let [(_, toml), (trace, run_times)] = model.files();
             let mut read = |file: &str| {
                 if file == trace {
-                    Ok(lengths.to_owned())
+                    Ok(run_times.to_owned())
                 } else {
                     Err(format!("no trace is called {file}"))
                 }

@@ -70,7 +70,7 @@ impl Workload {
             low: Duration(Span::millis(300)),
             high: Duration(Span::millis(900)),
         };
-        let (cores, default_count, lengths) = match kind {
+        let (cores, default_count, sleep_dist) = match kind {
             // 64 slots at 0.8 s per task give 80 tasks/s, far below the rate at which tasks can be
             // started.
             WorkloadKind::Sleeps | WorkloadKind::Churn => (16, 600, long_sleeps),
@@ -78,7 +78,7 @@ impl Workload {
             WorkloadKind::Files => (4, 200, short_sleeps),
         };
         let mut rng = Rng::new(seed).fork(kind as u64);
-        let draw = |_| round_to_millis(lengths.draw(&mut rng));
+        let draw = |_| round_to_millis(sleep_dist.draw(&mut rng));
         Workload {
             kind,
             cores,
@@ -146,10 +146,10 @@ mod tests {
 
     #[test]
     fn sleep_times_are_determined_by_seed() {
-        let lengths = |seed| Workload::new(WorkloadKind::Sleeps, None, seed).sleep_times;
-        assert_eq!(lengths(3), lengths(3));
-        assert_ne!(lengths(3), lengths(4));
-        let total_s = lengths(0)
+        let sleep_times_for = |seed| Workload::new(WorkloadKind::Sleeps, None, seed).sleep_times;
+        assert_eq!(sleep_times_for(3), sleep_times_for(3));
+        assert_ne!(sleep_times_for(3), sleep_times_for(4));
+        let total_s = sleep_times_for(0)
             .iter()
             .map(|sleep_time| sleep_time.as_secs_f64())
             .sum::<f64>();

@@ -60,7 +60,7 @@ pub struct Bandwidth {
     /// When each path's next transfer completes, with the index of the path.
     completions: BTreeSet<(Time, usize)>,
     /// Channels whose transfers have changed since the rates were last computed.
-    changed: Vec<ChannelId>,
+    changed_channels: Vec<ChannelId>,
     /// When the files queued by `queue_on_connection` will have been sent, assuming no other traffic.
     /// Keyed by path and by the order of magnitude of the file size.
     connection_queue_ends: BTreeMap<(Path, u32), Time>,
@@ -140,7 +140,7 @@ impl Bandwidth {
         active.advance(now);
         let completes_at = active.virtual_bytes + u128::from(bytes) * BYTE_PARTS;
         active.transfers.insert((completes_at, transfer));
-        self.changed.extend(&active.path.channels);
+        self.changed_channels.extend(&active.path.channels);
         StartedTransfer { path, completes_at }
     }
 
@@ -189,7 +189,7 @@ impl Bandwidth {
 
     /// Returns whether transfers have started or ended since the rates were computed.
     pub fn has_changed(&self) -> bool {
-        !self.changed.is_empty()
+        !self.changed_channels.is_empty()
     }
 
     /// Returns when the next transfer is complete, if none starts or ends before.
@@ -253,7 +253,7 @@ impl Bandwidth {
     /// has no transfers left.
     fn on_transfers_removed(&mut self, path: usize) {
         let active = &mut self.paths[path];
-        self.changed.extend(&active.path.channels);
+        self.changed_channels.extend(&active.path.channels);
         if !active.transfers.is_empty() {
             return;
         }
@@ -332,14 +332,14 @@ impl Bandwidth {
     }
 
     /// Returns when a channel became saturated, if it still is.
-    pub fn full_since(&self, channel: ChannelId) -> Option<Time> {
+    pub fn saturated_since(&self, channel: ChannelId) -> Option<Time> {
         self.channels[channel.0 as usize].saturated_since
     }
 
     /// Returns the channels and paths that are transitively connected to a changed channel, and
     /// resets those channels for a new rate computation.
     fn reset_affected(&mut self) -> (Vec<ChannelId>, Vec<usize>) {
-        let mut pending = std::mem::take(&mut self.changed);
+        let mut pending = std::mem::take(&mut self.changed_channels);
         let (mut channels, mut paths) = (Vec::new(), BTreeSet::new());
         while let Some(channel) = pending.pop() {
             let state = &mut self.channels[channel.0 as usize];

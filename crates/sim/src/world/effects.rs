@@ -40,8 +40,12 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                     self.extend_run(actor, run, limit)
                 }
                 Output::Local(LocalEffect::StopRun(run)) => self.stop_run(actor, run),
-                Output::Local(LocalEffect::WriteData(request)) => self.write_data(actor, request),
-                Output::Local(LocalEffect::ReadData(request)) => self.read_data(actor, request),
+                Output::Local(LocalEffect::WriteData(request)) => {
+                    self.start_data_write(actor, request)
+                }
+                Output::Local(LocalEffect::ReadData(request)) => {
+                    self.start_data_read(actor, request)
+                }
                 Output::Local(LocalEffect::RecallRun(run)) => self.recall_run(actor, run),
                 Output::Local(LocalEffect::KillRun(run)) => self.kill_run(actor, run),
                 Output::Local(LocalEffect::FreeCaches) => {}
@@ -169,7 +173,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             );
             return None;
         }
-        (!self.ignores_gates(actor) && lsn > host.journal.durable()).then_some(lsn)
+        (!self.skips_journal_wait(actor) && lsn > host.journal.durable()).then_some(lsn)
     }
 
     fn hold_effect(&mut self, actor: ActorId, lsn: Lsn, effect: GatedEffect) {

@@ -37,12 +37,12 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let Some(process) = &mut host.process else {
             return;
         };
-        let pause = process.dialers[dial].pause;
-        process.dialers[dial].pause = (pause + pause).min(REDIAL_MAX);
+        let backoff = process.dialers[dial].backoff;
+        process.dialers[dial].backoff = (backoff + backoff).min(REDIAL_MAX);
         // Add jitter, and one round trip for the handshake.
-        let handshake_time = Span(self.rng.below(pause.0 / 2 + 1) + 2 * latency_us);
+        let handshake_time = Span(self.rng.below(backoff.0 / 2 + 1) + 2 * latency_us);
         self.event_queue.schedule(
-            self.now + pause + handshake_time,
+            self.now + backoff + handshake_time,
             ScheduledEvent::Dial {
                 actor,
                 incarnation,
@@ -63,7 +63,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let Some(process) = self.process(actor, incarnation) else {
             return;
         };
-        process.dialers[dial].pause = REDIAL_MIN;
+        process.dialers[dial].backoff = REDIAL_MIN;
         let link = process.links.allocate();
         let actor_spec = &self.actors[actor.0].details.spec;
         let route = Route {
@@ -431,12 +431,14 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    pub(super) fn idle_timeout(&mut self, conn: ConnId, side: ConnectionSide, silence: u32) {
+    pub(super) fn idle_timeout(&mut self, conn: ConnId, side: ConnectionSide, generation: u32) {
         let Some(connection) = self.network.get(conn) else {
             return;
         };
         let end = &connection.endpoints[side as usize];
-        if end.is_silent && end.silence_generation == silence && !self.has_mutant(Mutant::NeverIdle)
+        if end.is_silent
+            && end.silence_generation == generation
+            && !self.has_mutant(Mutant::NeverIdle)
         {
             self.close_endpoint(conn, side, CloseMode::Silent);
         }

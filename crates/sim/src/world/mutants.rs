@@ -125,7 +125,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     }
 
     /// Returns whether an actor's frames do not wait for its journal.
-    pub(super) fn ignores_gates(&self, actor: ActorId) -> bool {
+    pub(super) fn skips_journal_wait(&self, actor: ActorId) -> bool {
         match self.role_of(actor) {
             Role::Master => self.has_mutant(Mutant::AckBeforeDurable),
             Role::Foreman => self.has_mutant(Mutant::AckBeforeSpooled),
@@ -286,11 +286,11 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     }
 
     /// Applies the active mutant to a fetch result before the state machine sees it.
-    pub(super) fn mutate_fetch_result(&self, end: FetchResult) -> FetchResult {
+    pub(super) fn mutate_fetch_result(&self, result: FetchResult) -> FetchResult {
         if self.has_mutant(Mutant::UnverifiedFetch) {
             FetchResult::Stored
         } else {
-            end
+            result
         }
     }
 

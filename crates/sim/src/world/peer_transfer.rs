@@ -32,20 +32,20 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             return Vec::new();
         };
         let mut trees = std::mem::take(&mut parent_process.broadcast_trees);
-        let is_connected = |sibling: &SitePeer| {
-            let sibling = self.actors[actor_at(sibling.address).0].process.iter();
-            let mut links = sibling.flat_map(|process| process.links.iter());
+        let is_connected = |peer: &SitePeer| {
+            let peer = self.actors[actor_at(peer.address).0].process.iter();
+            let mut links = peer.flat_map(|process| process.links.iter());
             links.any(|link| link.peer == parent)
         };
         let upstream_peers = trees.join(digest, &worker, address_of(actor), is_connected);
         if let Some(parent_process) = &mut self.actors[parent.0].process {
             parent_process.broadcast_trees = trees;
         }
-        let siblings = upstream_peers
+        let peer_actors = upstream_peers
             .iter()
             .rev()
-            .map(|sibling| actor_at(sibling.address));
-        std::iter::once(parent).chain(siblings).collect()
+            .map(|peer| actor_at(peer.address));
+        std::iter::once(parent).chain(peer_actors).collect()
     }
 
     /// Returns the channels for transfers between a worker and its peers, creating them on first

@@ -58,7 +58,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             .iter()
             .map(|&parent| ParentDialer {
                 parent,
-                pause: REDIAL_MIN,
+                backoff: REDIAL_MIN,
             });
         let dialers: Vec<ParentDialer> = dialers.collect();
         let parent_count = dialers.len();
@@ -78,8 +78,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         });
         self.stale_frames.receiver_started(actor);
         self.observe(&Observation::ProcessStarted { actor, incarnation });
-        for dial in 0..parent_count {
-            self.schedule_dial(actor, dial);
+        for parent_index in 0..parent_count {
+            self.schedule_dial(actor, parent_index);
         }
         self.schedule_wake(actor);
     }
@@ -93,7 +93,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             return;
         };
         host.is_paused = false;
-        host.details.backlog.clear();
+        host.details.paused_events.clear();
         host.details.stall = Default::default();
         if let Some(processor) = &mut host.processor {
             processor.stop(now);
@@ -214,7 +214,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         if !std::mem::take(&mut host.is_paused) {
             return;
         }
-        for event in std::mem::take(&mut host.details.backlog) {
+        for event in std::mem::take(&mut host.details.paused_events) {
             self.event_queue.schedule(self.now, event);
         }
         self.update_silence(actor);

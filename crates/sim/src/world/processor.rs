@@ -37,10 +37,11 @@ pub(super) struct Processor {
 }
 
 impl Processor {
-    fn add_work(&mut self, now: Time, us: f64) {
+    fn add_work(&mut self, now: Time, work_us: f64) {
         let available_share = 1.0 - self.keep_alive_share.min(KEEP_ALIVE_SHARE_MAX);
-        self.used_us += us;
-        self.busy_until = self.busy_until.max(now) + Span((us / available_share).round() as u64);
+        self.used_us += work_us;
+        self.busy_until =
+            self.busy_until.max(now) + Span((work_us / available_share).round() as u64);
     }
 
     fn used_us(&self, now: Time) -> f64 {
@@ -111,25 +112,25 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         self.bandwidth.used_seconds(self.now, channel)
     }
 
-    /// Charges a process the CPU time that `cost` selects from the configured costs.
-    pub(super) fn charge(&mut self, actor: ActorId, cost: impl FnOnce(&Costs) -> Span) {
+    /// Charges a process the CPU time that `select_cost` selects from the configured costs.
+    pub(super) fn charge(&mut self, actor: ActorId, select_cost: impl FnOnce(&Costs) -> Span) {
         if let (Some(processor), Some(costs)) =
             (&mut self.actors[actor.0].processor, &self.config.costs)
         {
             // A `Span` holds microseconds.
-            processor.add_work(self.now, cost(costs).0 as f64 / processor.speed);
+            processor.add_work(self.now, select_cost(costs).0 as f64 / processor.speed);
         }
     }
 
-    /// Updates the CPU share of a process's keep-alives. `change` is negative if links were closed.
-    pub(super) fn update_keep_alive_load(&mut self, actor: ActorId, change: f64) {
+    /// Updates the CPU share of a process's keep-alives. `links_added` is negative if links were closed.
+    pub(super) fn update_keep_alive_load(&mut self, actor: ActorId, links_added: f64) {
         if let (Some(processor), Some(costs)) =
             (&mut self.actors[actor.0].processor, &self.config.costs)
         {
             let share_per_link = costs.connection.as_secs_f64() / processor.speed;
             processor.set_keep_alive_share(
                 self.now,
-                processor.keep_alive_share + change * share_per_link,
+                processor.keep_alive_share + links_added * share_per_link,
             );
         }
     }
@@ -143,7 +144,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let Some(processor) = &mut host.processor else {
             return;
         };
-        let tasks = match frame {
+        let task_count = match frame {
             Frame::Submit(submit) => submit.tasks.len(),
             Frame::Assign(assign) => assign.tasks.len(),
             Frame::Reports(reports) => reports.reports.len(),
@@ -151,17 +152,18 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         } as u64;
         let (is_idle, task_cost_override) =
             (processor.busy_until < self.now, host.details.spec.task_cost);
-        processor.add_work(self.now, (task_cost_override.0 * tasks / 2) as f64);
+        processor.add_work(self.now, (task_cost_override.0 * task_count / 2) as f64);
         // The host's own cost per task, charged above, replaces the configured cost per task.
-        let tasks = if task_cost_override == Span::ZERO {
-            tasks
+        let task_count = if task_cost_override == Span::ZERO {
+            task_count
         } else {
             0
         };
         self.charge(actor, |costs| {
             costs.message
                 + Span(
-                    costs.task.0.saturating_mul(tasks) / 2 + u64::from(is_idle) * costs.wake_up.0,
+                    costs.task.0.saturating_mul(task_count) / 2
+                        + u64::from(is_idle) * costs.wake_up.0,
                 )
         });
     }

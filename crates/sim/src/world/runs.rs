@@ -85,8 +85,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             actor,
             run: &run_spec,
         });
-        if let Some(span) = self.run_time(actor, &run_spec) {
-            let at = self.now + span;
+        if let Some(duration) = self.run_time(actor, &run_spec) {
+            let at = self.now + duration;
             self.latest_run_end = self.latest_run_end.max(at);
             let event = ScheduledEvent::RunDone {
                 actor,
@@ -150,26 +150,26 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         };
         let attempt = run_spec.attempt;
         let host = &mut self.actors[actor.0];
-        let mut ran = match TaskModel::index_from_argv(&run_spec.argv)
+        let mut result = match TaskModel::index_from_argv(&run_spec.argv)
             .and_then(|n| self.config.task_models.get(n))
         {
             Some(model) => model.run_result(&run_spec, host.speed),
             None => chaos_task::run_result(&run_spec),
         };
-        if !self.store_outputs(actor, &run_spec, &ran) {
+        if !self.store_outputs(actor, &run_spec, &result) {
             return self.run_lost(actor, run, attempt, Loss::DiskFull);
         }
-        self.mutate_result(&mut ran);
+        self.mutate_result(&mut result);
         let ended = Observation::RunEnded {
             actor,
             attempt,
-            result: &ran,
+            result: &result,
         };
         self.observer.observe(self.now, &ended);
         self.start_next_queued(actor, run);
         self.handle_input(
             actor,
-            Input::Local(LocalInput::RunEnded(run, Box::new(ran))),
+            Input::Local(LocalInput::RunEnded(run, Box::new(result))),
         );
     }
 
@@ -179,9 +179,9 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         if let Some(run_spec) = self
             .process(actor, incarnation)
             .and_then(|process| process.runs.get_mut(run))
-            && let Some(old) = run_spec.time_limit
-            && now < run_spec.started + old
-            && limit.is_none_or(|new| new > old)
+            && let Some(old_limit) = run_spec.time_limit
+            && now < run_spec.started + old_limit
+            && limit.is_none_or(|new| new > old_limit)
         {
             run_spec.time_limit = limit;
             let end = run_spec.started + chaos_task::run_result(run_spec).measured.wall;

@@ -1,7 +1,7 @@
 //! Simulates a site's shared storage. The foreman reads input files from it into its content store,
 //! and writes task outputs to it.
 //!
-//! `read_data` and `write_data` only schedule an event, and `data_read` and `data_written` do the
+//! `start_data_read` and `start_data_write` only schedule an event, and `finish_data_read` and `finish_data_write` do the
 //! work when the event is due. They do nothing if the foreman has restarted meanwhile, which they
 //! detect by its `incarnation` (its number of starts).
 
@@ -20,7 +20,7 @@ use crate::world::{Mutant, ScheduledEvent, World};
 const READ_US_MAX: u64 = 500_000;
 
 impl<B: RoleStateMachine, O: Observer> World<B, O> {
-    pub(super) fn read_data(&mut self, actor: ActorId, request: DataRequest) {
+    pub(super) fn start_data_read(&mut self, actor: ActorId, request: DataRequest) {
         let (incarnation, request) = (self.actors[actor.0].incarnation, Box::new(request));
         let at = self.now + Span(self.rng.between(50, READ_US_MAX));
         self.event_queue.schedule(
@@ -35,7 +35,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
 
     /// Writes a file after a random delay. A simulated write is never abandoned, so it may finish
     /// after the write of a later attempt.
-    pub(super) fn write_data(&mut self, actor: ActorId, request: Box<WriteRequest>) {
+    pub(super) fn start_data_write(&mut self, actor: ActorId, request: Box<WriteRequest>) {
         let incarnation = self.actors[actor.0].incarnation;
         // One write in twenty can be very slow.
         let delay_max_us = if self.rng.permille(50) {
@@ -54,7 +54,12 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         );
     }
 
-    pub(super) fn data_written(&mut self, actor: ActorId, incarnation: u32, request: &WriteData) {
+    pub(super) fn finish_data_write(
+        &mut self,
+        actor: ActorId,
+        incarnation: u32,
+        request: &WriteData,
+    ) {
         if self.process(actor, incarnation).is_some() {
             let kind = if request.place.storage() == BUCKET {
                 StorageKind::Bucket(Digest([1; 32]))
@@ -76,8 +81,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             return Ok(());
         };
         let (place, file) = (storage_key(&request.place), write.version.file);
-        if let Some(earlier) = self.storage.get(&place)
-            && !write.version.replaces(earlier)?
+        if let Some(existing) = self.storage.get(&place)
+            && !write.version.replaces(existing)?
         {
             return Ok(());
         }
@@ -102,7 +107,12 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         Ok(())
     }
 
-    pub(super) fn data_read(&mut self, actor: ActorId, incarnation: u32, request: DataRequest) {
+    pub(super) fn finish_data_read(
+        &mut self,
+        actor: ActorId,
+        incarnation: u32,
+        request: DataRequest,
+    ) {
         if self.process(actor, incarnation).is_some() {
             let (site, path) = (
                 self.actors[actor.0].details.spec.peer.site.clone(),

@@ -35,7 +35,7 @@ pub(super) struct StoreState {
     /// towards the size of each task.
     templates: BTreeMap<(MasterId, TemplateId), Arc<Template>>,
     /// The contents of the files that the state machine has saved.
-    saved: BTreeMap<Digest, Vec<u8>>,
+    saved_contents: BTreeMap<Digest, Vec<u8>>,
 }
 
 /// How long transfers pause after one fails because the disk is full.
@@ -93,13 +93,13 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         self.config
             .cache_disk_bytes
             .filter(|_| matches!(role, Role::Foreman | Role::Worker))
-            .is_none_or(|size| {
+            .is_none_or(|disk_bytes| {
                 let counted = host
                     .contents
                     .iter()
                     .filter(|(digest, _)| !host.store.site_data.contains(digest));
                 counted.map(|(_, bytes)| bytes).sum::<u64>() + bytes
-                    <= size.max(host.store.task_bytes_max)
+                    <= disk_bytes.max(host.store.task_bytes_max)
             })
     }
 
@@ -108,7 +108,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         &mut self,
         actor: ActorId,
         run: &SimulatedRun,
-        ran: &RunResult,
+        result: &RunResult,
     ) -> bool {
         if self.config.cache_disk_bytes.is_some() {
             let host = &mut self.actors[actor.0].details;
@@ -120,9 +120,10 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 .chain(run.files())
                 .map(|input| input.file);
             host.store
-                .grow_for(distinct_bytes(inputs.chain(ran.files())) + REPLACED_INPUT_BYTES);
+                .grow_for(distinct_bytes(inputs.chain(result.files())) + REPLACED_INPUT_BYTES);
             let new_bytes = distinct_bytes(
-                ran.files()
+                result
+                    .files()
                     .filter(|file| !host.contents.contains_key(&file.digest)),
             );
             if !self.has_free_space(actor, new_bytes) {
@@ -132,7 +133,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         self.actors[actor.0]
             .details
             .contents
-            .extend(ran.files().map(|file| (file.digest, file.bytes)));
+            .extend(result.files().map(|file| (file.digest, file.bytes)));
         true
     }
 
@@ -147,19 +148,21 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                     .map(|(id, template)| ((assign.master, *id), Arc::clone(template))),
             );
             for task in &assign.tasks {
-                let shared = store
+                let template_files = store
                     .templates
                     .get(&(assign.master, task.template))
                     .into_iter()
                     .flat_map(|template| template.files());
                 store.grow_for(distinct_bytes(
-                    shared.chain(task.body.files()).map(|input| input.file),
+                    template_files
+                        .chain(task.body.files())
+                        .map(|input| input.file),
                 ));
             }
         } else if let Frame::Reports(frame) = frame {
             for report in &frame.reports {
-                if let AttemptEnd::Ran(ran) = &report.end {
-                    store.grow_for(distinct_bytes(ran.files()));
+                if let AttemptEnd::Ran(result) = &report.end {
+                    store.grow_for(distinct_bytes(result.files()));
                 }
             }
         } else if let Frame::WriteData(frame) = frame
@@ -191,7 +194,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 self.actors[actor.0]
                     .details
                     .store
-                    .saved
+                    .saved_contents
                     .insert(digest, contents);
                 StoreEvent::Saved(Some(FileRef { digest, bytes }))
             }
@@ -201,7 +204,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                     digest,
                     host.contents
                         .get(&digest)
-                        .and(host.store.saved.get(&digest))
+                        .and(host.store.saved_contents.get(&digest))
                         .cloned(),
                 )
             }

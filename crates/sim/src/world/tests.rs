@@ -129,7 +129,7 @@ fn gated_frame_is_sent_only_once_its_record_is_durable() {
         "the frame is sent as soon as its record is durable"
     );
     // Now crash the worker before the fsync has finished, with 20 different seeds.
-    let mut lost = 0;
+    let mut records_lost = 0;
     for seed in 0..20 {
         let mut world = master_and_worker(seed, TestMachine::RECORDING);
         world.config.fsync_us = (400_000, 400_000);
@@ -142,11 +142,11 @@ fn gated_frame_is_sent_only_once_its_record_is_durable() {
             0,
             "no frame is sent before its record is durable"
         );
-        lost += usize::from(world.journal(WORKER).appended() == Lsn(0));
+        records_lost += usize::from(world.journal(WORKER).appended() == Lsn(0));
     }
     assert!(
-        (1..20).contains(&lost),
-        "only some crashes lose the unsynced record: {lost}"
+        (1..20).contains(&records_lost),
+        "only some crashes lose the unsynced record: {records_lost}"
     );
 }
 

@@ -108,8 +108,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             .store
             .paused_until
             .since(self.now);
-        let queues = self.queue_delay(actor, source) + self.queue_delay(source, actor);
-        let delay = pause + queues + self.network.packet_delay(route, &mut self.rng);
+        let queueing_delay = self.queue_delay(actor, source) + self.queue_delay(source, actor);
+        let delay = pause + queueing_delay + self.network.packet_delay(route, &mut self.rng);
         if self.actors[actor.0].details.contents.contains_key(&digest) {
             // The file is already in the store, so finish immediately.
             let event = ScheduledEvent::FetchDone {
@@ -169,42 +169,42 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     }
 
     /// Returns whether transfers between two actors share a channel.
-    fn has_channel(&self, actor: ActorId, peer: ActorId) -> bool {
-        let is_child_of_peer = self.parents(actor).contains(&peer);
-        let lower = if is_child_of_peer { actor } else { peer };
-        !self.actors[lower.0].details.spec.parent_links.is_empty()
+    fn has_channel(&self, actor: ActorId, source: ActorId) -> bool {
+        let is_from_parent = self.parents(actor).contains(&source);
+        let child = if is_from_parent { actor } else { source };
+        !self.actors[child.0].details.spec.parent_links.is_empty()
     }
 
     /// Returns the path of a transfer from `source` to `actor`, if it shares bandwidth with other
     /// transfers.
-    fn path_between(&mut self, actor: ActorId, peer: ActorId) -> Option<Path> {
-        let is_down = self.parents(actor).contains(&peer);
-        if !is_down && !self.parents(peer).contains(&actor) {
-            let (from, to) = (self.peer_channel(peer)?, self.peer_channel(actor)?);
+    fn path_between(&mut self, actor: ActorId, source: ActorId) -> Option<Path> {
+        let is_from_parent = self.parents(actor).contains(&source);
+        if !is_from_parent && !self.parents(source).contains(&actor) {
+            let (from, to) = (self.peer_channel(source)?, self.peer_channel(actor)?);
             return Some(Path {
                 channels: vec![from.up, to.down],
                 transfer_bytes_per_s_max: None,
             });
         }
-        let (lower, upper) = if is_down {
-            (actor, peer)
+        let (child, parent) = if is_from_parent {
+            (actor, source)
         } else {
-            (peer, actor)
+            (source, actor)
         };
-        let direction = |link: LinkChannels| if is_down { link.down } else { link.up };
+        let direction = |link: LinkChannels| if is_from_parent { link.down } else { link.up };
         let mut channels: Vec<ChannelId> =
-            self.links_between(lower, upper).map(direction).collect();
+            self.links_between(child, parent).map(direction).collect();
         // Without any link channel, the transfer shares no bandwidth.
         channels.first()?;
         let host_channels = |host: ActorId| self.actors[host.0].processor.as_ref()?.channels;
-        channels.extend(host_channels(peer).map(|host| host.transfers));
+        channels.extend(host_channels(source).map(|host| host.transfers));
         channels.extend(
             host_channels(actor)
                 .iter()
                 .flat_map(|host| [host.transfers, host.disk]),
         );
-        let spec = &self.actors[lower.0].details.spec;
-        let round_trip_us = 2 * self.latency_us(lower, upper).unwrap_or(spec.latency_us);
+        let spec = &self.actors[child.0].details.spec;
+        let round_trip_us = 2 * self.latency_us(child, parent).unwrap_or(spec.latency_us);
         Some(Path {
             channels,
             transfer_bytes_per_s_max: lossy_bytes_per_s(round_trip_us, spec.loss_ppm)
@@ -215,17 +215,17 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     /// Returns the latency between a child and its parent, given in either order. Returns `None` if
     /// this simulation does not model the parent's CPU.
     pub(super) fn latency_us(&self, one: ActorId, other: ActorId) -> Option<u64> {
-        let (lower, upper) = if self.parents(one).contains(&other) {
+        let (child, parent) = if self.parents(one).contains(&other) {
             (one, other)
         } else {
             (other, one)
         };
-        let (lower, upper) = (&self.actors[lower.0], &self.actors[upper.0]);
-        upper.processor.as_ref()?;
+        let (child, parent) = (&self.actors[child.0], &self.actors[parent.0]);
+        parent.processor.as_ref()?;
         // A master's own latency is the minimum for its foremen and workers, but not for users.
-        let has_latency_floor = upper.role == Role::Master && lower.role != Role::User;
-        Some(lower.details.spec.latency_us.max(if has_latency_floor {
-            upper.details.spec.latency_us
+        let has_latency_floor = parent.role == Role::Master && child.role != Role::User;
+        Some(child.details.spec.latency_us.max(if has_latency_floor {
+            parent.details.spec.latency_us
         } else {
             0
         }))
@@ -237,18 +237,18 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         if self.config.costs.is_none() || self.bandwidth.next_completion().is_none() {
             return Span::ZERO;
         }
-        let is_up = self.parents(from).contains(&to);
-        let (lower, upper) = if is_up { (from, to) } else { (to, from) };
+        let is_to_parent = self.parents(from).contains(&to);
+        let (child, parent) = if is_to_parent { (from, to) } else { (to, from) };
         let channels = self
-            .links_between(lower, upper)
-            .map(|link| if is_up { link.up } else { link.down });
-        let since = channels
-            .filter_map(|channel| self.bandwidth.full_since(channel))
+            .links_between(child, parent)
+            .map(|link| if is_to_parent { link.up } else { link.down });
+        let saturated_since = channels
+            .filter_map(|channel| self.bandwidth.saturated_since(channel))
             .min();
-        since.map_or(Span::ZERO, |since| {
+        saturated_since.map_or(Span::ZERO, |saturated_since| {
             self.now
-                .since(since)
-                .min(Span(2 * self.latency_us(lower, upper).unwrap_or(0)))
+                .since(saturated_since)
+                .min(Span(2 * self.latency_us(child, parent).unwrap_or(0)))
         })
     }
 
@@ -260,11 +260,11 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         parent: ActorId,
     ) -> impl Iterator<Item = LinkChannels> + use<'_, B, O> {
         let spec = &self.actors[actor.0].details.spec;
-        let at = spec
+        let index = spec
             .parents
             .iter()
             .position(|candidate| *candidate == parent);
-        let parent_link = at.and_then(|at| spec.parent_links.get(at));
+        let parent_link = index.and_then(|index| spec.parent_links.get(index));
         parent_link.into_iter().chain(&spec.own_link).copied()
     }
 
@@ -275,14 +275,14 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let Some(pending) = pending.and_then(|process| process.fetches.get(&fetch)) else {
             return;
         };
-        let (peer, digest, bytes) = (pending.source, pending.digest, pending.bytes);
-        if !pending.other_sources.is_empty() && self.awaits_content(peer, digest) {
-            if self.has_wait_cycle(peer, actor, digest) {
+        let (source, digest, bytes) = (pending.source, pending.digest, pending.bytes);
+        if !pending.other_sources.is_empty() && self.awaits_content(source, digest) {
+            if self.has_wait_cycle(source, actor, digest) {
                 return self.fetch_from_next_source(actor, fetch);
             }
             // The source has not received any of the file yet, so wait for it.
             return self.wait_for_source(
-                peer,
+                source,
                 digest,
                 ScheduledEvent::FetchStarted {
                     actor,
@@ -292,7 +292,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             );
         }
         self.start_streaming(actor, fetch);
-        let Some(path) = self.path_between(actor, peer) else {
+        let Some(path) = self.path_between(actor, source) else {
             let event = ScheduledEvent::FetchDone {
                 actor,
                 incarnation,
@@ -319,14 +319,14 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let Some(pending) = process.and_then(|process| process.fetches.get(&fetch)) else {
             return;
         };
-        let (digest, peer) = (pending.digest, pending.source);
-        let host = &self.actors[peer.0];
+        let (digest, source) = (pending.digest, pending.source);
+        let host = &self.actors[source.0];
         let source_is_up = host.process.is_some()
             && host.incarnation == pending.source_incarnation
             && !host.is_paused;
         let source_has_file =
             host.details.contents.contains_key(&digest) || host.is_streaming(digest);
-        let cut = self.network.is_cut(actor, peer) || self.network.is_cut(peer, actor);
+        let cut = self.network.is_cut(actor, source) || self.network.is_cut(source, actor);
         if !self.is_streamed(pending.bytes) || !source_is_up || !source_has_file || cut {
             return;
         }
@@ -347,13 +347,13 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     }
 
     /// Returns whether `source` is directly or indirectly fetching the file from `actor`.
-    fn has_wait_cycle(&self, mut peer: ActorId, actor: ActorId, digest: Digest) -> bool {
+    fn has_wait_cycle(&self, mut source: ActorId, actor: ActorId, digest: Digest) -> bool {
         for _ in 0..WAIT_CHAIN_MAX {
-            let process = self.actors[peer.0].process.iter();
+            let process = self.actors[source.0].process.iter();
             let mut fetches = process.flat_map(|process| process.fetches.values());
             match fetches.find(|fetch| fetch.digest == digest) {
                 Some(fetch) if fetch.source == actor => return true,
-                Some(fetch) => peer = fetch.source,
+                Some(fetch) => source = fetch.source,
                 None => return false,
             }
         }
@@ -361,8 +361,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     }
 
     /// Suspends a transfer until its source has received more.
-    fn wait_for_source(&mut self, peer: ActorId, digest: Digest, event: ScheduledEvent) {
-        if let Some(process) = &mut self.actors[peer.0].process {
+    fn wait_for_source(&mut self, source: ActorId, digest: Digest, event: ScheduledEvent) {
+        if let Some(process) = &mut self.actors[source.0].process {
             process
                 .blocked_fetches
                 .entry(digest)
@@ -403,8 +403,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
 
     /// Wakes the transfers that wait for a file from `source`. Called when the source's own fetch
     /// of that file has progressed or failed.
-    fn resume_blocked_fetches(&mut self, peer: ActorId, digest: Digest) {
-        let process = self.actors[peer.0].process.as_mut();
+    fn resume_blocked_fetches(&mut self, source: ActorId, digest: Digest) {
+        let process = self.actors[source.0].process.as_mut();
         let blocked_events = process.and_then(|process| process.blocked_fetches.remove(&digest));
         for event in blocked_events.into_iter().flatten() {
             self.event_queue.schedule(self.now, event);
@@ -423,7 +423,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 pending.transfer = None;
             }
             if self.actors[actor.0].is_paused {
-                let backlog = &mut self.actors[actor.0].details.backlog;
+                let backlog = &mut self.actors[actor.0].details.paused_events;
                 backlog.push(ScheduledEvent::FetchDone {
                     actor,
                     incarnation,
@@ -479,7 +479,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         else {
             return;
         };
-        let (peer, peer_incarnation) = (pending.source, pending.source_incarnation);
+        let (source, source_incarnation) = (pending.source, pending.source_incarnation);
         let (digest, bytes) = (pending.digest, pending.bytes);
         let is_last_source = pending.other_sources.is_empty();
         let retry_event = ScheduledEvent::FetchDone {
@@ -490,8 +490,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         if self.actors[actor.0].details.contents.contains_key(&digest) {
             return self.finish_fetch(actor, fetch, FetchResult::Stored);
         }
-        let host = &self.actors[peer.0];
-        let cut = self.network.is_cut(actor, peer) || self.network.is_cut(peer, actor);
+        let host = &self.actors[source.0];
+        let cut = self.network.is_cut(actor, source) || self.network.is_cut(source, actor);
         if cut || host.is_paused {
             if !is_last_source {
                 return self.fetch_from_next_source(actor, fetch);
@@ -502,11 +502,11 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
         let source_is_receiving =
             || host.is_streaming(digest) || (!is_last_source && host.is_fetching(digest));
-        if host.incarnation == peer_incarnation
+        if host.incarnation == source_incarnation
             && !host.details.contents.contains_key(&digest)
             && source_is_receiving()
         {
-            if self.has_wait_cycle(peer, actor, digest) {
+            if self.has_wait_cycle(source, actor, digest) {
                 if is_last_source {
                     // Fail the fetch, because a real transfer without progress would time out.
                     return self.finish_fetch(actor, fetch, FetchResult::Failed);
@@ -514,14 +514,14 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 return self.fetch_from_next_source(actor, fetch);
             }
             // This fetch has caught up with its source, and waits for the rest of the file.
-            return self.wait_for_source(peer, digest, retry_event);
+            return self.wait_for_source(source, digest, retry_event);
         }
-        let result = self.fetch_result_from(peer, peer_incarnation, digest, bytes);
+        let result = self.fetch_result_from(source, source_incarnation, digest, bytes);
         if result == FetchResult::Absent {
-            self.handle_input(peer, Input::Missed { digest });
+            self.handle_input(source, Input::Missed { digest });
             // A parent must not wait for a child that is fetching the same file from that parent.
-            let is_parent_of_source = self.parents(peer).contains(&actor);
-            if !is_parent_of_source && self.actors[peer.0].is_fetching(digest) {
+            let is_parent_of_source = self.parents(source).contains(&actor);
+            if !is_parent_of_source && self.actors[source.0].is_fetching(digest) {
                 // The source is now fetching the file itself, so try again shortly.
                 return self
                     .event_queue
@@ -534,7 +534,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
         if result == FetchResult::Stored && !self.has_free_space(actor, bytes) {
             // An injected bug retries the fetch instead of reporting the full disk.
-            if self.hides_full_disk(actor, peer) {
+            if self.hides_full_disk(actor, source) {
                 return self.schedule_fetch(actor, fetch, STALL_RETRY.0);
             }
             return self.finish_fetch(actor, fetch, FetchResult::DiskFull);
@@ -546,12 +546,12 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     /// `incarnation`.
     fn fetch_result_from(
         &mut self,
-        peer: ActorId,
+        source: ActorId,
         incarnation: u32,
         digest: Digest,
         bytes: u64,
     ) -> FetchResult {
-        let host = &self.actors[peer.0];
+        let host = &self.actors[source.0];
         match host.details.contents.get(&digest) {
             _ if host.process.is_none() || host.incarnation != incarnation => FetchResult::Failed,
             None => FetchResult::Absent,
@@ -567,10 +567,10 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let incarnation = self.actors[actor.0].incarnation;
         let process = self.actors[actor.0].process.as_mut();
         let pending = process.and_then(|process| process.fetches.get_mut(&fetch));
-        let Some(peer) = pending.and_then(|pending| pending.other_sources.pop()) else {
+        let Some(source) = pending.and_then(|pending| pending.other_sources.pop()) else {
             return;
         };
-        let peer_incarnation = self.actors[peer.0].incarnation;
+        let source_incarnation = self.actors[source.0].incarnation;
         if let Some(process) = &mut self.actors[actor.0].process
             && let Some(pending) = process.fetches.get_mut(&fetch)
         {
@@ -578,7 +578,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 pending.source,
                 pending.source_incarnation,
                 pending.is_streaming,
-            ) = (peer, peer_incarnation, false);
+            ) = (source, source_incarnation, false);
         }
         let event = ScheduledEvent::FetchStarted {
             actor,
@@ -598,12 +598,12 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         else {
             return;
         };
-        let (link, digest, peer, bytes) =
+        let (link, digest, source, bytes) =
             (pending.link, pending.digest, pending.source, pending.bytes);
         if result == FetchResult::Stored {
             self.put_content(actor, digest, bytes);
             self.charge(actor, |costs| costs.file);
-            self.charge(peer, |costs| costs.file);
+            self.charge(source, |costs| costs.file);
         }
         if result == FetchResult::DiskFull {
             self.actors[actor.0].details.store.paused_until =
@@ -616,7 +616,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         self.resume_blocked_fetches(actor, digest);
         self.observe(&Observation::FetchEnded {
             actor,
-            peer,
+            peer: source,
             digest,
             bytes,
             result,

@@ -261,7 +261,7 @@ impl ContentStore {
             fill(&file).and_then(|()| Ok(file.set_permissions(Permissions::from_mode(mode))?));
         let result = result.and_then(|()| Ok(close(file)?));
         result.inspect_err(|_| {
-            self.note_full_disk();
+            self.record_if_disk_full();
             // Remove unverified data at once. Errors are harmless, because the sandbox is emptied
             // later.
             let _ = fs::remove_file(target);

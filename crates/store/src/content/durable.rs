@@ -23,9 +23,9 @@ use crate::publish::{Durability, in_parallel, sync};
 #[derive(Debug, Default)]
 pub(super) struct SyncState {
     /// Recently synced files, cached because many journal records refer to the same inputs.
-    synced: BTreeMap<Digest, Stamp>,
+    synced_files: BTreeMap<Digest, Stamp>,
     /// Directories whose own directory entries are already synced.
-    directories: BTreeSet<PathBuf>,
+    synced_directories: BTreeSet<PathBuf>,
     /// Files whose sync has failed. They must be rewritten, because a second sync would report
     /// success without writing anything.
     failed: BTreeSet<Digest>,
@@ -63,7 +63,7 @@ impl ContentStore {
                 .filter(|digest| self.locate(*digest).is_none()),
         );
         let state = self.sync_state();
-        files.retain(|(digest, stamp)| state.synced.get(digest) != Some(stamp));
+        files.retain(|(digest, stamp)| state.synced_files.get(digest) != Some(stamp));
         Ok(files)
     }
 
@@ -89,7 +89,7 @@ impl ContentStore {
             .collect();
         paths.extend(directories.iter().cloned());
         // A directory may be new, so also sync the directories that lead to it.
-        if !directories.is_subset(&self.sync_state().directories) {
+        if !directories.is_subset(&self.sync_state().synced_directories) {
             paths.extend([
                 self.objects(FileUse::Data),
                 self.root.clone(),
@@ -107,7 +107,7 @@ impl ContentStore {
             .filter(|(_, result)| result.is_err());
         state.failed.extend(failed.map(|((digest, _), _)| *digest));
         results.into_iter().collect::<io::Result<()>>()?;
-        state.directories.extend(directories);
+        state.synced_directories.extend(directories);
         drop(state);
         self.mark_synced(files);
         Ok(())
@@ -116,10 +116,10 @@ impl ContentStore {
     /// Records that these files need no further sync unless their stamps change.
     fn mark_synced(&self, files: Vec<(Digest, Stamp)>) {
         let mut state = self.sync_state();
-        if state.synced.len() > SYNCED_MAX {
-            state.synced.clear();
+        if state.synced_files.len() > SYNCED_MAX {
+            state.synced_files.clear();
         }
-        state.synced.extend(files);
+        state.synced_files.extend(files);
     }
 
     /// Makes [`ContentStore::has_intact`] verify each of these files once.

@@ -25,7 +25,7 @@ use crate::measure_space;
 /// full disk. If the cause was an exceeded quota, the access time is set to the same value.
 #[derive(Debug)]
 pub(super) struct FullDiskTime {
-    file: File,
+    marker: File,
     dir: File,
     /// A symbolic link to the directory in which this host's stores are registered.
     neighbours: PathBuf,
@@ -46,7 +46,7 @@ impl FullDiskTime {
             Err(error) => return Err(error),
         };
         Ok(Self {
-            file,
+            marker: file,
             dir: File::open(root)?,
             neighbours: root.join(NEIGHBOURS_LINK),
         })
@@ -65,7 +65,7 @@ impl FullDiskTime {
         })
     }
 
-    fn set(&self, error: &io::Error) {
+    fn record_now(&self, error: &io::Error) {
         // Use this host's clock, as the readers do. A file server's clock may differ.
         let now = UNIX_EPOCH + UNIX_EPOCH.elapsed().unwrap_or_default();
         let is_quota = error.kind() == io::ErrorKind::QuotaExceeded;
@@ -73,7 +73,7 @@ impl FullDiskTime {
             .set_modified(now)
             .set_accessed(if is_quota { now } else { UNIX_EPOCH });
         // If this fails, the full disk is only noticed if it is still full when a task ends.
-        let _ = self.file.set_times(times);
+        let _ = self.marker.set_times(times);
         // An error without an OS error code comes from `admits_input`, which refuses inputs before
         // the disk is really full. The neighbours need not know about that.
         if error.raw_os_error().is_some() {
@@ -114,10 +114,10 @@ impl ContentStore {
 
     /// Returns whether the disk or a quota is full, and records the time if so. Call this before
     /// freeing space.
-    pub fn note_full_disk(&self) -> bool {
+    pub fn record_if_disk_full(&self) -> bool {
         let space_error = self.file_system.find_lack_of_space(&self.full_disk.dir);
         space_error
-            .inspect(|error| self.full_disk.set(error))
+            .inspect(|error| self.full_disk.record_now(error))
             .is_some()
     }
 
@@ -126,7 +126,7 @@ impl ContentStore {
         if let ContentError::Full(error) = error
             && error.raw_os_error().is_some()
         {
-            self.full_disk.set(error);
+            self.full_disk.record_now(error);
         }
     }
 
@@ -136,7 +136,8 @@ impl ContentStore {
         let has_space = measure_space(&self.full_disk.dir)
             .map_or(true, |space| space.has_room_for_input(bytes));
         if !has_space {
-            self.full_disk.set(&io::ErrorKind::StorageFull.into());
+            self.full_disk
+                .record_now(&io::ErrorKind::StorageFull.into());
         }
         has_space
     }
@@ -147,7 +148,7 @@ impl ContentStore {
     /// Fails if the marker file's metadata cannot be read.
     pub fn was_full_since(&self, wall_ms: u64) -> io::Result<bool> {
         Ok(is_since(
-            self.full_disk.file.metadata()?.modified()?,
+            self.full_disk.marker.metadata()?.modified()?,
             wall_ms,
         ))
     }
@@ -161,9 +162,9 @@ impl ContentStore {
         let space = measure_space(&self.full_disk.dir)?;
         if space.is_short() {
             // Probe now, because a task may fill the disk and free the space again before it exits.
-            self.note_full_disk();
+            self.record_if_disk_full();
         }
-        let marker_metadata = self.full_disk.file.metadata()?;
+        let marker_metadata = self.full_disk.marker.metadata()?;
         let was_full = is_since(marker_metadata.modified()?, since_ms);
         Ok(DiskSpace {
             was_full,

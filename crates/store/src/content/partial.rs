@@ -293,7 +293,7 @@ impl ContentStore {
         let free = disk.f_bavail.saturating_mul(disk.f_frsize);
         // Skip the check if the file system reports zero blocks, which means that its size is
         // unknown.
-        let is_known = disk.f_blocks > 0;
+        let is_size_known = disk.f_blocks > 0;
         let missing_bytes =
             bytes.saturating_sub(file.metadata()?.blocks().saturating_mul(BLOCK_BYTES));
         let reservation = SpaceReservation {
@@ -304,7 +304,7 @@ impl ContentStore {
         let required_bytes = missing_bytes
             .saturating_add(already_reserved)
             .saturating_add(SPACE_LEFT_BYTES);
-        if is_known && missing_bytes > 0 && required_bytes > free {
+        if is_size_known && missing_bytes > 0 && required_bytes > free {
             return Err(io::ErrorKind::StorageFull.into());
         }
         Ok(reservation)
@@ -376,17 +376,17 @@ impl ContentStore {
     /// Returns their number.
     pub(super) fn remove_old_partials(&self, age: Duration) -> io::Result<u64> {
         // For each partial file, the last write to either its data or its hash pairs.
-        let mut newest: BTreeMap<PathBuf, SystemTime> = BTreeMap::new();
+        let mut last_write_times: BTreeMap<PathBuf, SystemTime> = BTreeMap::new();
         let dir = DirFd::open(&self.partial_dir())?;
         for entry in fs::read_dir(dir.path())? {
             let entry = entry?;
             let path = entry.path().with_extension("");
             let modified = entry.metadata()?.modified()?;
-            let latest = newest.entry(path).or_insert(modified);
+            let latest = last_write_times.entry(path).or_insert(modified);
             *latest = modified.max(*latest);
         }
         let mut removed = 0;
-        for (path, modified) in newest {
+        for (path, modified) in last_write_times {
             let is_old = modified.elapsed().is_ok_and(|elapsed| elapsed > age);
             let is_unlocked = || match SourceFile::open(&path, OFlags::NOFOLLOW | OFlags::NONBLOCK)
             {

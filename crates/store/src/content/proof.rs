@@ -57,11 +57,13 @@ impl HashTree {
     /// Returns the chunks of the groups in `ranges`, excluding chunks past the end of the file.
     pub(super) fn chunks(&self, ranges: &[Range<u64>]) -> ChunkRanges {
         let is_in_file = |range: &&Range<u64>| range.start < range.end.min(self.groups());
-        let runs = ranges
+        let chunk_ranges = ranges
             .iter()
             .filter(is_in_file)
             .map(|range| self.chunk_range(range));
-        runs.fold(ChunkRanges::empty(), |chunks, run| chunks | run)
+        chunk_ranges.fold(ChunkRanges::empty(), |chunks, chunk_range| {
+            chunks | chunk_range
+        })
     }
 
     /// Returns the chunks of consecutive groups. A range that reaches the end of the file is
@@ -342,7 +344,7 @@ impl ContentStore {
     fn compute_pairs(&self, contents: &File, tree: HashTree) -> Result<File, ContentError> {
         let temp = TempFile::create(&self.temp_dir())?;
         let reader = io::BufReader::with_capacity(READ_BYTES, contents);
-        let pairs = PairsFile {
+        let pairs = ProofFileWriter {
             tree,
             file: &temp.file,
         };
@@ -360,12 +362,12 @@ impl ContentStore {
 }
 
 /// A proof file that is being written.
-struct PairsFile<'a> {
+struct ProofFileWriter<'a> {
     tree: HashTree,
     file: &'a File,
 }
 
-impl OutboardMut for PairsFile<'_> {
+impl OutboardMut for ProofFileWriter<'_> {
     fn save(&mut self, node: TreeNode, (left, right): &(Hash, Hash)) -> io::Result<()> {
         let Some(offset) = self.tree.pair_offset(node) else {
             return Ok(());

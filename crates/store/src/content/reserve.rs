@@ -20,7 +20,7 @@ impl ContentStore {
     /// Deletes the reserve so that the journal can use its space. Returns whether it existed.
     pub fn release_reserve(&self) -> bool {
         let mut has_reserve = self
-            .has_reserve
+            .has_journal_reserve
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
         *has_reserve = false;
@@ -30,7 +30,7 @@ impl ContentStore {
     /// Deletes the reserve and runs `work`, which must free more space than it uses. Writers of new
     /// files block until `work` returns.
     pub(super) fn without_reserve<T>(&self, work: impl FnOnce() -> T) -> T {
-        let mut has_reserve = super::lock(&self.has_reserve);
+        let mut has_reserve = super::lock(&self.has_journal_reserve);
         *has_reserve = false;
         fs::remove_file(self.root.join(FILE_NAME)).ok();
         work()
@@ -40,7 +40,7 @@ impl ContentStore {
     /// durable journal.
     pub(super) fn restore_reserve(&self) -> io::Result<()> {
         let mut has_reserve = self
-            .has_reserve
+            .has_journal_reserve
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
         if self.durability == Durability::Synced && !*has_reserve {

@@ -75,8 +75,8 @@ impl ContentStore {
         source: &mut SourceFile,
         digest: Digest,
     ) -> Result<Stamp, ContentError> {
-        let has_attributes = attribute_seal(&source.file, digest)? != AttributeSeal::None;
-        if self.can_seal.load(Relaxed) && !has_attributes {
+        let has_attribute_seal = attribute_seal(&source.file, digest)? != AttributeSeal::None;
+        if self.can_seal.load(Relaxed) && !has_attribute_seal {
             // Backdate the file first, so that a write during hashing changes the time even within
             // the same clock tick.
             set_modified_time(&source.file, one_second_ago(), 0)?;
@@ -91,7 +91,7 @@ impl ContentStore {
         if Stamp::of(&source.file.metadata()?) != source.stamp {
             return Ok(source.stamp);
         }
-        if has_attributes {
+        if has_attribute_seal {
             seal_attributes(&source.file, digest)?;
         } else {
             self.seal(&source.file, digest);

@@ -172,7 +172,7 @@ impl Segments {
         }
         let mut rest = &new_files[..];
         while !rest.is_empty() {
-            let locations = self.write(&mut appender, rest)?;
+            let locations = self.write_entries(&mut appender, rest)?;
             let mut index = lock(&self.index);
             for ((digest, _), location) in rest.iter().zip(&locations) {
                 index.insert(*digest, *location);
@@ -191,7 +191,7 @@ impl Segments {
         let unsynced = lock(&self.index).find_unsynced(digests);
         for number in unsynced {
             if self.with_segment(number, |segment| segment.is_broken) {
-                self.evacuate(&mut appender, number, compact::SMALL_STEP_BYTES)?;
+                self.move_entries_and_delete(&mut appender, number, compact::SMALL_STEP_BYTES)?;
             } else {
                 self.sync_segment(number)?;
             }
@@ -200,14 +200,17 @@ impl Segments {
     }
 
     /// Writes as many of `files` as fit into one segment, and returns their locations.
-    fn write(
+    fn write_entries(
         &self,
         appender: &mut Appender,
         files: &[(Digest, &[u8])],
     ) -> io::Result<Vec<EntryLocation>> {
-        let is_closed = |segment: &mut Segment| segment.is_broken || segment.bytes >= SEGMENT_BYTES;
+        let is_full_or_broken =
+            |segment: &mut Segment| segment.is_broken || segment.bytes >= SEGMENT_BYTES;
         let file = match &appender.file {
-            Some(file) if !self.with_segment(appender.number, is_closed) => Arc::clone(file),
+            Some(file) if !self.with_segment(appender.number, is_full_or_broken) => {
+                Arc::clone(file)
+            }
             Some(_) | None => self.create_segment(appender)?,
         };
         let (segment, start) = (

@@ -164,7 +164,7 @@ impl ContentStore {
         let Some(segment_number) = segments.choose_for_compaction(need) else {
             return Ok(false);
         };
-        self.note_full_disk();
+        self.record_if_disk_full();
         match segments
             .compact(segment_number, need)
             .map_err(ContentError::from)

@@ -23,9 +23,9 @@ pub(super) struct TreeHasher {
     /// Hashes the current group, or the whole file if it is not hashed in groups.
     hasher: Hasher,
     /// Bytes until the current group is full.
-    bytes_left: u64,
+    group_bytes_left: u64,
     /// Hashes of the completed groups.
-    groups: Vec<ChainingValue>,
+    group_hashes: Vec<ChainingValue>,
     /// The file offset of the first group.
     offset: u64,
 }
@@ -44,8 +44,8 @@ impl TreeHasher {
         let is_grouped = GROUPED_FILE_SIZES.contains(&bytes);
         Self {
             hasher: Hasher::new(),
-            bytes_left: if is_grouped { GROUP_BYTES } else { u64::MAX },
-            groups: Vec::new(),
+            group_bytes_left: if is_grouped { GROUP_BYTES } else { u64::MAX },
+            group_hashes: Vec::new(),
             offset: 0,
         }
     }
@@ -56,33 +56,33 @@ impl TreeHasher {
         hasher.set_input_offset(offset);
         Self {
             hasher,
-            bytes_left: GROUP_BYTES,
-            groups: Vec::new(),
+            group_bytes_left: GROUP_BYTES,
+            group_hashes: Vec::new(),
             offset,
         }
     }
 
     pub(super) fn update(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
-            if self.bytes_left == 0 {
-                self.groups.push(self.hasher.finalize_non_root());
+            if self.group_bytes_left == 0 {
+                self.group_hashes.push(self.hasher.finalize_non_root());
                 // Create a new hasher, because `reset` would keep the old input offset.
                 self.hasher = Hasher::new();
-                let hashed_bytes = self.groups.len() as u64 * GROUP_BYTES;
+                let hashed_bytes = self.group_hashes.len() as u64 * GROUP_BYTES;
                 self.hasher.set_input_offset(self.offset + hashed_bytes);
-                self.bytes_left = GROUP_BYTES;
+                self.group_bytes_left = GROUP_BYTES;
             }
-            let count = usize::try_from(self.bytes_left)
+            let count = usize::try_from(self.group_bytes_left)
                 .map_or(bytes.len(), |bytes_left| bytes_left.min(bytes.len()));
             let (piece, rest) = bytes.split_at(count);
             self.hasher.update(piece);
-            self.bytes_left -= count as u64;
+            self.group_bytes_left -= count as u64;
             bytes = rest;
         }
     }
 
     pub(super) fn finish(self) -> TreeHash {
-        if self.groups.is_empty() {
+        if self.group_hashes.is_empty() {
             return TreeHash {
                 digest: Digest(*self.hasher.finalize().as_bytes()),
                 pairs: Vec::new(),
@@ -93,8 +93,8 @@ impl TreeHasher {
 
     /// Returns the hashes of the groups. The last group may be short.
     pub(super) fn into_groups(mut self) -> Vec<ChainingValue> {
-        self.groups.push(self.hasher.finalize_non_root());
-        self.groups
+        self.group_hashes.push(self.hasher.finalize_non_root());
+        self.group_hashes
     }
 }
 
@@ -135,7 +135,7 @@ fn merge_groups(groups: &[ChainingValue], pairs: &mut [u8]) -> [ChainingValue; 2
 
 impl ContentStore {
     /// Writes a newly stored object's hash pairs to a separate file, the object's proof file.
-    pub(super) fn store_pairs(&self, tree_hash: &TreeHash) {
+    pub(super) fn store_hash_tree(&self, tree_hash: &TreeHash) {
         if tree_hash.pairs.is_empty() {
             return;
         }

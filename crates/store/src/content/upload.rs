@@ -23,13 +23,13 @@ pub struct Upload {
     file: File,
     hasher: TreeHasher,
     received_bytes: u64,
-    claim: UploadClaim,
+    guard: UploadGuard,
 }
 
 /// Exclusive access to an upload's file. An in-process guard is enough, because only one process
 /// per store receives uploads.
 #[derive(Debug)]
-struct UploadClaim {
+struct UploadGuard {
     store: Arc<ContentStore>,
     expected: FileRef,
 }
@@ -45,10 +45,10 @@ impl Upload {
                 digest: expected.digest,
             });
         }
-        let claim = UploadClaim { store, expected };
+        let guard = UploadGuard { store, expected };
         // First set aside the disk space that is kept for the journal.
-        claim.store.restore_reserve()?;
-        let file = open_or_create(&claim.store.partial_dir())?
+        guard.store.restore_reserve()?;
+        let file = open_or_create(&guard.store.partial_dir())?
             .open_private(&file_name(expected.digest))?;
         let (mut hasher, mut chunk, mut received_bytes) =
             (TreeHasher::new(expected.bytes), Vec::new(), 0);
@@ -66,7 +66,7 @@ impl Upload {
             file,
             hasher,
             received_bytes,
-            claim,
+            guard,
         })
     }
 
@@ -86,7 +86,7 @@ impl Upload {
         if upload.file.metadata()?.len() > 0 {
             upload.file.set_len(0)?;
         }
-        (upload.claim.expected, upload.hasher) = (expected, TreeHasher::new(expected.bytes));
+        (upload.guard.expected, upload.hasher) = (expected, TreeHasher::new(expected.bytes));
         Ok(upload)
     }
 
@@ -107,7 +107,7 @@ impl Upload {
     /// removed.
     pub fn write_all(&mut self, bytes: &[u8]) -> Result<(), ContentError> {
         let (bytes_max, end) = (
-            self.claim.expected.bytes,
+            self.guard.expected.bytes,
             self.received_bytes + bytes.len() as u64,
         );
         let write = || {
@@ -121,8 +121,8 @@ impl Upload {
             Ok(())
         };
         write().inspect_err(|error| {
-            self.claim.store.note_error(error);
-            fs::remove_file(self.claim.path()).ok();
+            self.guard.store.note_error(error);
+            fs::remove_file(self.guard.path()).ok();
         })?;
         self.hasher.update(bytes);
         self.received_bytes = end;
@@ -134,9 +134,9 @@ impl Upload {
     /// # Errors
     /// Fails if the bytes do not match the digest, or if the disk fails. The upload is then removed.
     pub fn finish(self) -> Result<(), ContentError> {
-        let (store, expected) = (&self.claim.store, self.claim.expected.digest);
+        let (store, expected) = (&self.guard.store, self.guard.expected.digest);
         let (temp, tree_hash) = (
-            TempFile::from_moved(self.file, self.claim.path()),
+            TempFile::from_moved(self.file, self.guard.path()),
             self.hasher.finish(),
         );
         if tree_hash.digest != expected || temp.file.metadata()?.len() != self.received_bytes {
@@ -146,12 +146,12 @@ impl Upload {
             });
         }
         temp.publish(store, expected, FileUse::Data)?;
-        store.store_pairs(&tree_hash);
+        store.store_hash_tree(&tree_hash);
         Ok(())
     }
 }
 
-impl UploadClaim {
+impl UploadGuard {
     fn path(&self) -> PathBuf {
         self.store
             .partial_dir()
@@ -159,7 +159,7 @@ impl UploadClaim {
     }
 }
 
-impl Drop for UploadClaim {
+impl Drop for UploadGuard {
     fn drop(&mut self) {
         lock(&self.store.uploads).remove(&self.expected.digest);
     }

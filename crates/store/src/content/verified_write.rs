@@ -24,7 +24,7 @@ pub struct VerifiedWriter {
     /// A stack of the expected hashes, with the next item's hash on top.
     expected_hashes: Vec<Hash>,
     /// The bytes received so far of an item that is split across calls to `push`.
-    incomplete: Vec<u8>,
+    split_item: Vec<u8>,
 }
 
 /// Whether a stream of parts is complete.
@@ -47,7 +47,7 @@ impl VerifiedWriter {
             next: items.next(),
             items,
             expected_hashes: vec![partial.tree().root()],
-            incomplete: Vec::new(),
+            split_item: Vec::new(),
             partial,
         }
     }
@@ -62,7 +62,7 @@ impl VerifiedWriter {
         let partial = Arc::clone(&self.partial);
         // Complete the item left over from the previous call, and add it to this call's batch to
         // save a write.
-        let mut split_item = std::mem::take(&mut self.incomplete);
+        let mut split_item = std::mem::take(&mut self.split_item);
         let missing_bytes = match &self.next {
             Some(item) if !split_item.is_empty() => item_bytes(item) - split_item.len(),
             _ => 0,
@@ -85,7 +85,7 @@ impl VerifiedWriter {
     ) -> Result<WriteProgress, ContentError> {
         while let Some(item) = self.next.take() {
             let Some((item_data, rest)) = bytes.split_at_checked(item_bytes(&item)) else {
-                self.incomplete.extend_from_slice(bytes);
+                self.split_item.extend_from_slice(bytes);
                 self.next = Some(item);
                 return Ok(WriteProgress::Incomplete);
             };
@@ -142,7 +142,7 @@ enum VerifiedItem {
 struct WriteBatch<'a, 'p> {
     partial: &'p Partial,
     /// The start position of each group in `slices`.
-    groups: Vec<ChunkNum>,
+    group_starts: Vec<ChunkNum>,
     slices: Vec<IoSlice<'a>>,
     pending_bytes: u64,
     /// Offset of the first pair.
@@ -155,7 +155,7 @@ impl<'a, 'p> WriteBatch<'a, 'p> {
     fn new(partial: &'p Partial) -> Self {
         Self {
             partial,
-            groups: Vec::new(),
+            group_starts: Vec::new(),
             slices: Vec::new(),
             pending_bytes: 0,
             pairs_offset: 0,
@@ -176,10 +176,11 @@ impl<'a, 'p> WriteBatch<'a, 'p> {
         let is_contiguous = |first_group: &ChunkNum| {
             first_group.to_bytes() + self.pending_bytes == start.to_bytes()
         };
-        if !self.groups.first().is_some_and(is_contiguous) || self.slices.len() == SLICES_MAX {
+        if !self.group_starts.first().is_some_and(is_contiguous) || self.slices.len() == SLICES_MAX
+        {
             self.write()?;
         }
-        self.groups.push(start);
+        self.group_starts.push(start);
         self.slices.push(IoSlice::new(group));
         self.pending_bytes += group.len() as u64;
         Ok(())
@@ -204,14 +205,14 @@ impl<'a, 'p> WriteBatch<'a, 'p> {
     /// Writes the pairs and then the groups that they prove.
     fn write(&mut self) -> io::Result<()> {
         self.write_pairs()?;
-        let Some(first_group) = self.groups.first() else {
+        let Some(first_group) = self.group_starts.first() else {
             return Ok(());
         };
         self.partial
             .write_groups(first_group.to_bytes(), &mut self.slices)?;
         self.partial
-            .mark_written(*first_group, self.groups.len() as u64);
-        self.groups.clear();
+            .mark_written(*first_group, self.group_starts.len() as u64);
+        self.group_starts.clear();
         self.slices.clear();
         self.written_bytes += std::mem::take(&mut self.pending_bytes);
         Ok(())

@@ -156,7 +156,7 @@ impl<S: std::ops::Deref<Target = ContentStore>> Writer<S> {
         }
         temp.publish(&self.store, found, usage)?;
         if usage == FileUse::Data {
-            self.store.store_pairs(&tree_hash);
+            self.store.store_hash_tree(&tree_hash);
         }
         Ok((found, self.bytes))
     }
@@ -248,10 +248,10 @@ pub(super) fn move_into(path: &Path, target: &Path) -> io::Result<()> {
 
 /// Opens the parent directory of `target`, creating it if necessary. Also returns the file name.
 pub(super) fn open_target_dir(target: &Path) -> io::Result<(DirFd, &OsStr)> {
-    let [top, dir, name] = split_path(target)?;
-    let top = open_or_create(top.as_ref())?;
-    let dir = match top.open_dir(dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => top.create_dir(dir)?,
+    let [grandparent, dir, name] = split_path(target)?;
+    let grandparent = open_or_create(grandparent.as_ref())?;
+    let dir = match grandparent.open_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => grandparent.create_dir(dir)?,
         result => result?,
     };
     Ok((dir, name))
@@ -278,7 +278,7 @@ pub(super) fn split_path(path: &Path) -> io::Result<[&OsStr; 3]> {
         path.file_name(),
     ];
     match parts {
-        [Some(top), Some(dir), Some(name)] => Ok([top, dir, name]),
+        [Some(grandparent), Some(dir), Some(name)] => Ok([grandparent, dir, name]),
         _ => Err(io::ErrorKind::InvalidInput.into()),
     }
 }

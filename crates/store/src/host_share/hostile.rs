@@ -43,7 +43,7 @@ fn hostile_entries_are_harmless_and_do_not_hide_valid_stores() {
         }
         let host = Host::new();
         plant(&host);
-        let answer = match host
+        let lookup_result = match host
             .host_share
             .copy_or_claim(&host.local_store, requested_file())
         {
@@ -55,16 +55,16 @@ fn hostile_entries_are_harmless_and_do_not_hide_valid_stores() {
             Ok(ShareResult::InProgress(_)) => panic!("{case}: there is no claim"),
             Err(_) => LookupResult::Refused,
         };
-        assert_eq!(answer, *expected, "{case}");
+        assert_eq!(lookup_result, *expected, "{case}");
         let stored_length = host.local_store.contains(requested_file().digest);
         assert_eq!(
             stored_length.is_some(),
-            answer == LookupResult::Stored,
+            lookup_result == LookupResult::Stored,
             "{case}"
         );
         host.protected.assert_untouched(case);
         // The planted entry must not prevent finding the file in an honest store.
-        if answer == LookupResult::Claimed {
+        if lookup_result == LookupResult::Claimed {
             let honest = host.store("honest", CONTENTS);
             let _registration =
                 HostShare::register(&host.registry_dir, &honest, "honest", StoreOwner::Worker)
@@ -305,14 +305,14 @@ struct Host {
 impl Host {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let shared = dir.path().join("shared");
+        let registry_dir = dir.path().join("shared");
         let local_store = ContentStore::open(&dir.path().join("own")).unwrap();
         let host_share =
-            HostShare::register(&shared, &local_store, "own", StoreOwner::Worker).unwrap();
+            HostShare::register(&registry_dir, &local_store, "own", StoreOwner::Worker).unwrap();
         let protected = ProtectedTree::create(&dir.path().join("protected"));
         Self {
             dir,
-            registry_dir: shared,
+            registry_dir,
             local_store,
             host_share,
             protected,

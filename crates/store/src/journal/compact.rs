@@ -36,7 +36,7 @@ impl Journal {
     /// If a record is longer than [`RECORD_BYTES_MAX`](super::RECORD_BYTES_MAX).
     pub fn rewrite(&mut self, records: impl Iterator<Item = Vec<u8>>) -> Result<Lsn, JournalError> {
         self.commit()?;
-        let header = self.next_generation(self.next)?;
+        let header = self.next_generation(self.next_lsn)?;
         let write_result = write_generation(&self.dir, header, self.limits.segment_bytes, records);
         self.switch_generation(header.generation, write_result)?;
         Ok(self.durable)
@@ -73,8 +73,8 @@ impl Journal {
         Ok(Compaction {
             dir: self.dir.clone(),
             segment_bytes: self.limits.segment_bytes,
-            header: self.next_generation(self.next)?,
-            last: self.durable,
+            header: self.next_generation(self.next_lsn)?,
+            last_replaced: self.durable,
         })
     }
 
@@ -99,7 +99,10 @@ impl Journal {
             for record in appended {
                 replacement.encode(&mut buffer, salt, &record);
             }
-            assert_eq!(replacement.next, self.next, "every record keeps its number");
+            assert_eq!(
+                replacement.next_lsn, self.next_lsn,
+                "every record keeps its number"
+            );
             replacement.writer.write(&buffer)?;
             replacement.writer.sync()?;
             Ok(replacement)
@@ -134,8 +137,8 @@ impl Journal {
             let _ = remove_generation(&self.dir, generation);
         })?;
         self.header = replacement.header;
-        self.next = replacement.next;
-        self.durable = Lsn(replacement.next.0 - 1);
+        self.next_lsn = replacement.next_lsn;
+        self.durable = Lsn(replacement.next_lsn.0 - 1);
         self.bytes = replacement.bytes;
         // Drop the writer first. If activating the manifest fails, the next commit then writes the
         // manifest again before it acknowledges anything.
@@ -161,7 +164,7 @@ pub struct Compaction {
     segment_bytes: u64,
     header: FileHeader,
     /// The last record that the compaction replaces.
-    last: Lsn,
+    last_replaced: Lsn,
 }
 
 /// The records written by a [`Compaction`], durable but not yet referenced by the manifest.
@@ -175,7 +178,7 @@ impl Compaction {
     /// Fails if the journal cannot be read.
     pub fn read(&self, mut on_record: impl FnMut(&[u8])) -> Result<(), JournalError> {
         let mut replay = Replay::open(&self.dir)?;
-        while replay.next_lsn <= self.last && replay.next()?.is_some() {
+        while replay.next_lsn <= self.last_replaced && replay.next()?.is_some() {
             on_record(replay.payload());
         }
         Ok(())
@@ -188,11 +191,11 @@ impl Compaction {
     /// Fails if there are more records than the journal has ever had. Also fails on an IO error.
     pub fn write(self, records: Vec<Vec<u8>>) -> Result<CompactedRecords, JournalError> {
         let count = records.len() as u64;
-        if count > self.last.0 {
+        if count > self.last_replaced.0 {
             return Err(io::Error::other("a compaction would make more records").into());
         }
         let header = FileHeader {
-            lsn: Lsn(self.last.0 + 1 - count),
+            lsn: Lsn(self.last_replaced.0 + 1 - count),
             ..self.header
         };
         let write_result =
@@ -208,14 +211,14 @@ struct NewGeneration {
     header: FileHeader,
     writer: SegmentWriter,
     /// The number that the next record gets.
-    next: Lsn,
+    next_lsn: Lsn,
     bytes: u64,
 }
 
 impl NewGeneration {
     fn manifest(&self) -> FileHeader {
         FileHeader {
-            lsn: Lsn(self.next.0 - 1),
+            lsn: Lsn(self.next_lsn.0 - 1),
             ..self.header
         }
     }
@@ -224,8 +227,14 @@ impl NewGeneration {
     fn encode(&mut self, buffer: &mut Vec<u8>, salt: u32, record: &[u8]) {
         // Each frame also stores the number of the last durable record. Here that is always the
         // previous record, because the whole generation is synced before any reader can see it.
-        encode_frame(buffer, salt, self.next, Lsn(self.next.0 - 1), record);
-        self.next.0 += 1;
+        encode_frame(
+            buffer,
+            salt,
+            self.next_lsn,
+            Lsn(self.next_lsn.0 - 1),
+            record,
+        );
+        self.next_lsn.0 += 1;
         self.bytes += (FRAME_HEADER_BYTES + record.len()) as u64;
     }
 }
@@ -239,7 +248,7 @@ fn write_generation(
     let mut replacement = NewGeneration {
         header: first,
         writer: SegmentWriter::create(dir, first, segment_bytes)?,
-        next: first.lsn,
+        next_lsn: first.lsn,
         bytes: 0,
     };
     let mut buffer = Vec::with_capacity(BUFFER_BYTES);
@@ -256,7 +265,7 @@ fn write_generation(
             replacement.writer.sync()?;
             replacement.header = FileHeader {
                 number: replacement.header.number + 1,
-                lsn: replacement.next,
+                lsn: replacement.next_lsn,
                 ..first
             };
             replacement.writer = SegmentWriter::create(dir, replacement.header, segment_bytes)?;

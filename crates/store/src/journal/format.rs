@@ -69,15 +69,15 @@ impl FileHeader {
         let available = bytes.len().min(FILE_HEADER_BYTES);
         padded[..available].copy_from_slice(&bytes[..available]);
         // The last 4 bytes of the header hold the checksum of the first 40.
-        let wanted = u32::from_le_bytes(read_array(&padded, 40));
-        let found = crc32fast::hash(&padded[..40]);
-        if found != wanted || available < FILE_HEADER_BYTES || version < VERSION {
+        let stored_crc = u32::from_le_bytes(read_array(&padded, 40));
+        let computed_crc = crc32fast::hash(&padded[..40]);
+        if computed_crc != stored_crc || available < FILE_HEADER_BYTES || version < VERSION {
             return Err(JournalError::Corrupt {
                 file: file.into(),
                 at: 0,
                 lsn: Lsn(0),
-                found,
-                wanted,
+                found: computed_crc,
+                wanted: stored_crc,
             });
         }
         Ok(Self {

@@ -136,18 +136,18 @@ impl Replay {
             (self.batch_offset, self.batch_durable_lsn) = (FILE_HEADER_BYTES as u64, None);
             self.open_next_segment()?;
         }
-        let at = self.segment.at;
+        let offset = self.segment.next_offset;
         match self.segment.read_frame()? {
             ReadStep::Record(frame) if frame.lsn == self.next_lsn => {
                 if self.batch_durable_lsn != Some(frame.durable) {
-                    (self.batch_offset, self.batch_durable_lsn) = (at, Some(frame.durable));
+                    (self.batch_offset, self.batch_durable_lsn) = (offset, Some(frame.durable));
                 }
                 self.records += 1;
                 self.bytes += frame.bytes();
                 self.next_lsn.0 += 1;
                 Ok(Some(frame.lsn))
             }
-            ReadStep::Record(frame) => Err(self.gap_error(at, frame.lsn)),
+            ReadStep::Record(frame) => Err(self.gap_error(offset, frame.lsn)),
             ReadStep::Stop(checksums) => self.check_end(checksums).map(|()| None),
         }
     }
@@ -169,7 +169,7 @@ impl Replay {
 
     /// Decides whether the place where reading stopped is a clean end, a torn tail or corruption.
     fn check_end(&mut self, checksums: Checksums) -> Result<(), JournalError> {
-        let at = self.segment.at;
+        let offset = self.segment.next_offset;
         let tail_state = self.segment.examine_tail(self.next_lsn)?;
         // Find out whether records are missing here. For example, if reading stopped after record 7
         // but the next segment starts with record 10, then records 8 and 9 were committed, and
@@ -181,12 +181,12 @@ impl Replay {
             None => None,
         };
         match (tail_state, acknowledged_end) {
-            (TailState::Clean, Some(next)) => Err(self.gap_error(at, next)),
+            (TailState::Clean, Some(next)) => Err(self.gap_error(offset, next)),
             (TailState::Corrupt, _) | (TailState::Torn(_), Some(_)) => {
                 let Checksums { found, wanted } = checksums;
                 Err(JournalError::Corrupt {
                     file: self.segment.path.clone(),
-                    at,
+                    at: offset,
                     lsn: self.next_lsn,
                     found,
                     wanted,
@@ -196,7 +196,7 @@ impl Replay {
             (TailState::Torn(bytes), None) => {
                 self.torn = Some(Torn {
                     file: self.segment.path.clone(),
-                    at,
+                    at: offset,
                     bytes,
                 });
                 Ok(())
@@ -213,10 +213,10 @@ impl Replay {
         Ok(())
     }
 
-    fn gap_error(&self, at: u64, found: Lsn) -> JournalError {
+    fn gap_error(&self, offset: u64, found: Lsn) -> JournalError {
         JournalError::Gap {
             file: self.segment.path.clone(),
-            at,
+            at: offset,
             found,
             wanted: self.next_lsn,
         }

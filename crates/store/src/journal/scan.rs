@@ -31,11 +31,11 @@ pub(super) struct SegmentReader {
     pub(super) path: PathBuf,
     pub(super) header: FileHeader,
     /// The position of the next frame.
-    pub(super) at: u64,
+    pub(super) next_offset: u64,
     /// The payload of the last frame read.
     pub(super) payload: Vec<u8>,
     input: BufReader<File>,
-    size: u64,
+    file_bytes: u64,
 }
 
 /// The result of reading one frame.
@@ -94,16 +94,16 @@ impl SegmentReader {
         Ok(Self {
             path,
             header,
-            at: FILE_HEADER_BYTES as u64,
+            next_offset: FILE_HEADER_BYTES as u64,
             payload: Vec::new(),
             input,
-            size,
+            file_bytes: size,
         })
     }
 
     /// Reads one frame. After a [`ReadStep::Stop`] there is nothing more to read.
     pub(super) fn read_frame(&mut self) -> io::Result<ReadStep> {
-        let bytes_left = self.size.saturating_sub(self.at);
+        let bytes_left = self.file_bytes.saturating_sub(self.next_offset);
         let mut header = [0; FRAME_HEADER_BYTES];
         let available = bytes_left.min(FRAME_HEADER_BYTES as u64) as usize;
         self.input.read_exact(&mut header[..available])?;
@@ -125,23 +125,24 @@ impl SegmentReader {
                 wanted: frame.crc,
             }));
         }
-        self.at += frame.bytes();
+        self.next_offset += frame.bytes();
         Ok(ReadStep::Record(frame))
     }
 
-    /// Classifies the bytes at `at`, where the record `expected_lsn` should begin.
+    /// Classifies the bytes at `offset`, where the record `expected_lsn` should begin.
     ///
     /// Reads the rest of the file up to twice, in pieces.
     pub(super) fn examine_tail(&self, expected_lsn: Lsn) -> io::Result<TailState> {
-        let Some(end) = self.find_last_nonzero_byte(self.at)? else {
+        let Some(last_nonzero) = self.find_last_nonzero_byte(self.next_offset)? else {
             return Ok(TailState::Clean);
         };
-        let torn = TailState::Torn(end + 1 - self.at);
-        let Some((mut at, mut frame)) = self.find_intact_frame(self.at + 1, end, expected_lsn)?
+        let torn = TailState::Torn(last_nonzero + 1 - self.next_offset);
+        let Some((mut offset, mut frame)) =
+            self.find_intact_frame(self.next_offset + 1, last_nonzero, expected_lsn)?
         else {
             return Ok(torn);
         };
-        if !self.has_zeroed_sector(self.at, at)? {
+        if !self.has_zeroed_sector(self.next_offset, offset)? {
             return Ok(TailState::Corrupt);
         }
         loop {
@@ -150,8 +151,8 @@ impl SegmentReader {
             if frame.durable >= expected_lsn {
                 return Ok(TailState::Corrupt);
             }
-            match self.find_intact_frame(at + frame.bytes(), end, expected_lsn)? {
-                Some(next) => (at, frame) = next,
+            match self.find_intact_frame(offset + frame.bytes(), last_nonzero, expected_lsn)? {
+                Some(next) => (offset, frame) = next,
                 None => return Ok(torn),
             }
         }
@@ -160,16 +161,16 @@ impl SegmentReader {
     /// Returns the offset of the last non-zero byte at or after `from`.
     fn find_last_nonzero_byte(&self, from: u64) -> io::Result<Option<u64>> {
         let mut piece = vec![0; READ_BYTES];
-        let (mut at, mut last) = (from, None);
-        while at < self.size {
-            let count = self.read_available(&mut piece, at)?;
+        let (mut offset, mut last) = (from, None);
+        while offset < self.file_bytes {
+            let count = self.read_available(&mut piece, offset)?;
             if count == 0 {
                 break;
             }
             if let Some(i) = piece[..count].iter().rposition(|byte| *byte != 0) {
-                last = Some(at + i as u64);
+                last = Some(offset + i as u64);
             }
-            at += count as u64;
+            offset += count as u64;
         }
         Ok(last)
     }
@@ -185,46 +186,46 @@ impl SegmentReader {
         // Each record needs at least a frame header, which limits how many fit before `end`.
         let lsn_max = expected_lsn
             .0
-            .saturating_add(end.saturating_sub(self.at) / FRAME_HEADER_BYTES as u64 + 1);
+            .saturating_add(end.saturating_sub(self.next_offset) / FRAME_HEADER_BYTES as u64 + 1);
         let mut piece = vec![0; READ_BYTES];
-        let mut at = from;
-        while at <= end {
-            let count = self.read_available(&mut piece, at)?;
+        let mut offset = from;
+        while offset <= end {
+            let count = self.read_available(&mut piece, offset)?;
             for (i, header) in piece[..count].windows(FRAME_HEADER_BYTES).enumerate() {
-                let (at, frame) = (at + i as u64, Frame::decode(header));
+                let (offset, frame) = (offset + i as u64, Frame::decode(header));
                 let is_plausible = frame.len <= RECORD_BYTES_MAX
                     && frame.lsn > expected_lsn
                     && frame.lsn.0 <= lsn_max
                     && frame.durable < frame.lsn
-                    && at <= end;
-                if is_plausible && self.is_intact(at, frame)? {
-                    return Ok(Some((at, frame)));
+                    && offset <= end;
+                if is_plausible && self.is_intact(offset, frame)? {
+                    return Ok(Some((offset, frame)));
                 }
             }
             if count < READ_BYTES {
                 break;
             }
             // Overlap the reads, so that a header that spans two pieces is found.
-            at += (count + 1 - FRAME_HEADER_BYTES) as u64;
+            offset += (count + 1 - FRAME_HEADER_BYTES) as u64;
         }
         Ok(None)
     }
 
-    fn is_intact(&self, at: u64, frame: Frame) -> io::Result<bool> {
-        let (mut at, end) = (at + FRAME_HEADER_BYTES as u64, at + frame.bytes());
-        if end > self.size {
+    fn is_intact(&self, offset: u64, frame: Frame) -> io::Result<bool> {
+        let (mut offset, end) = (offset + FRAME_HEADER_BYTES as u64, offset + frame.bytes());
+        if end > self.file_bytes {
             return Ok(false);
         }
         let mut hasher = frame.hasher(self.header.salt);
         let mut piece = vec![0; READ_BYTES.min(frame.len as usize)];
-        while at < end {
-            let read_length = piece.len().min((end - at) as usize);
-            let count = self.read_available(&mut piece[..read_length], at)?;
+        while offset < end {
+            let read_length = piece.len().min((end - offset) as usize);
+            let count = self.read_available(&mut piece[..read_length], offset)?;
             if count == 0 {
                 return Ok(false);
             }
             hasher.update(&piece[..count]);
-            at += count as u64;
+            offset += count as u64;
         }
         Ok(hasher.finalize() == frame.crc)
     }
@@ -232,31 +233,33 @@ impl SegmentReader {
     /// Returns whether `from..until` contains a zeroed sector, which indicates a write that never
     /// reached the disk. The first sector is checked only from `from` onwards.
     fn has_zeroed_sector(&self, from: u64, until: u64) -> io::Result<bool> {
-        let mut at = from;
+        let mut offset = from;
         loop {
-            let sector_end = (at / SECTOR_BYTES + 1) * SECTOR_BYTES;
+            let sector_end = (offset / SECTOR_BYTES + 1) * SECTOR_BYTES;
             if sector_end > until {
                 return Ok(false);
             }
             let mut sector = [1; SECTOR_BYTES as usize];
-            let piece = &mut sector[..(sector_end - at) as usize];
-            self.input.get_ref().read_exact_at(piece, at)?;
-            if piece.len() >= HOLE_BYTES_MIN && piece.iter().all(|byte| *byte == 0) {
+            let piece = &mut sector[..(sector_end - offset) as usize];
+            self.input.get_ref().read_exact_at(piece, offset)?;
+            if piece.len() >= ZERO_RUN_BYTES_MIN && piece.iter().all(|byte| *byte == 0) {
                 return Ok(true);
             }
-            at = sector_end;
+            offset = sector_end;
         }
     }
 
-    /// Reads into `piece` from offset `at`, up to the length that the file had when it was opened.
-    fn read_available(&self, piece: &mut [u8], at: u64) -> io::Result<usize> {
-        let available = piece.len().min(self.size.saturating_sub(at) as usize);
+    /// Reads into `piece` from offset `offset`, up to the length that the file had when it was opened.
+    fn read_available(&self, piece: &mut [u8], offset: u64) -> io::Result<usize> {
+        let available = piece
+            .len()
+            .min(self.file_bytes.saturating_sub(offset) as usize);
         let mut count = 0;
         while count < available {
             match self
                 .input
                 .get_ref()
-                .read_at(&mut piece[count..available], at + count as u64)?
+                .read_at(&mut piece[count..available], offset + count as u64)?
             {
                 0 => break,
                 read_count => count += read_count,
@@ -283,4 +286,4 @@ const READ_BYTES: usize = 256 << 10;
 const SECTOR_BYTES: u64 = 512;
 /// The shortest run of zeros that counts as unwritten. A valid frame can start with fewer zeros,
 /// but its length and checksum (8 bytes) are never both zero.
-const HOLE_BYTES_MIN: usize = 8;
+const ZERO_RUN_BYTES_MIN: usize = 8;

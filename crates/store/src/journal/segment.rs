@@ -51,7 +51,7 @@ impl SegmentWriter {
     pub(super) fn resume(replay: &Replay, segment_bytes: u64) -> io::Result<Self> {
         let SegmentReader {
             path,
-            at: end_offset,
+            next_offset: end_offset,
             ..
         } = &replay.segment;
         let (mut from, end_offset) = (replay.batch_offset, *end_offset);

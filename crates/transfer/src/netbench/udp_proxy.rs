@@ -263,7 +263,7 @@ impl ProxyThread {
 
     /// Receives a limited number of datagrams from each socket.
     fn receive(&mut self, conditions: &NetworkConditions, buffer: &mut [u8]) {
-        for _ in 0..BURST {
+        for _ in 0..DATAGRAMS_PER_READ_MAX {
             let Ok((length, client)) = self.client_socket.recv_from(buffer) else {
                 break;
             };
@@ -272,7 +272,7 @@ impl ProxyThread {
             }
         }
         for flow in 0..self.flows.len() {
-            for _ in 0..BURST {
+            for _ in 0..DATAGRAMS_PER_READ_MAX {
                 let Ok(length) = self.flows[flow].socket.recv(buffer) else {
                     break;
                 };
@@ -370,4 +370,4 @@ const HEADER_BYTES: usize = 28;
 /// The interval (20 ms) at which an idle proxy checks whether it has to stop.
 const POLL_INTERVAL: Span = Span(20_000);
 /// The maximum number of datagrams to read from one socket before moving on to the next.
-const BURST: usize = 64;
+const DATAGRAMS_PER_READ_MAX: usize = 64;

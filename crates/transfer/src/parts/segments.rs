@@ -39,12 +39,12 @@ pub(super) async fn fetch_all(
     let destination = Arc::new(Destination {
         store: store.clone(),
         incoming: Arc::clone(incoming),
-        writers: Semaphore::new(transfer_threads()),
+        write_permits: Semaphore::new(transfer_threads()),
         is_first_write: AtomicBool::new(true),
     });
     let missing = incoming.partial.missing();
-    let groups: u64 = missing.iter().map(|range| range.end - range.start).sum();
-    if link.prefers_tcp(groups * GROUP_BYTES) {
+    let missing_groups: u64 = missing.iter().map(|range| range.end - range.start).sum();
+    if link.prefers_tcp(missing_groups * GROUP_BYTES) {
         match fetch_segments(link, &destination, StreamKind::Tcp).await? {
             SegmentOutcome::Received => return Ok(FetchResult::Stored),
             SegmentOutcome::Absent => return Ok(FetchResult::Absent),
@@ -134,7 +134,7 @@ struct Destination {
     store: StoreHandle,
     incoming: Arc<IncomingParts>,
     /// Limits the threads that verify and write.
-    writers: Semaphore,
+    write_permits: Semaphore,
     /// Whether nothing has been written yet.
     is_first_write: AtomicBool,
 }
@@ -162,20 +162,20 @@ impl Segment {
             StreamKind::Quic => 2 * SEGMENT_BYTES,
         };
         let groups_max = bytes_max / GROUP_BYTES;
-        let (mut groups, mut count) = (Vec::new(), 0);
-        while count < groups_max
+        let (mut groups, mut group_count) = (Vec::new(), 0);
+        while group_count < groups_max
             && groups.len() < PARTS_PER_REQUEST_MAX
             && let Some(range) = missing.pop_front()
         {
-            let end = range.end.min(range.start + groups_max - count);
-            count += end - range.start;
+            let end = range.end.min(range.start + groups_max - group_count);
+            group_count += end - range.start;
             groups.push(range.start..end);
             if end < range.end {
                 missing.push_front(end..range.end);
             }
         }
-        let credit =
-            (kind == StreamKind::Quic).then(|| link.window().reserve_receive(count * GROUP_BYTES));
+        let credit = (kind == StreamKind::Quic)
+            .then(|| link.window().reserve_receive(group_count * GROUP_BYTES));
         Segment {
             groups,
             link,
@@ -229,7 +229,7 @@ impl Segment {
         let mut chunk = Vec::new();
         let mut status = self.read_chunk(stream, &mut chunk).await;
         loop {
-            let (bytes, mut next) = (chunk.len(), Vec::new());
+            let (bytes, mut next_chunk) = (chunk.len(), Vec::new());
             self.link.rate_limiter().wait_after_receive(bytes).await;
             // Write the chunk even if the read failed, because the bytes that did arrive are
             // usable.
@@ -250,7 +250,8 @@ impl Segment {
             let read = async {
                 Ok(match status {
                     Ok(ReadStatus::Data) => {
-                        self.read_during_write(stream, &mut next, &write_done).await
+                        self.read_during_write(stream, &mut next_chunk, &write_done)
+                            .await
                     }
                     end => end,
                 })
@@ -265,7 +266,7 @@ impl Segment {
             if status? == ReadStatus::Finished {
                 return Err(TransferError::ConnectionLost.into());
             }
-            (writer, chunk, status) = (open_writer, next, next_status);
+            (writer, chunk, status) = (open_writer, next_chunk, next_status);
         }
     }
 
@@ -342,7 +343,7 @@ impl Destination {
         mut writer: DropOn<VerifiedWriter>,
         chunk: Vec<u8>,
     ) -> Result<Option<DropOn<VerifiedWriter>>, ReceiveError> {
-        let _permit = self.writers.acquire().await;
+        let _permit = self.write_permits.acquire().await;
         let content_store = Arc::clone(self.store.contents());
         let push = move || {
             Ok((

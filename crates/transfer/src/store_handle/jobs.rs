@@ -31,7 +31,7 @@ pub(super) enum Job {
 }
 
 pub(super) fn run_jobs(store: &ContentStore, disk: &Disk, mut jobs: mpsc::Receiver<Job>) {
-    let (mut batch, mut packs) = (Vec::new(), Vec::new());
+    let (mut batch, mut deferred_writes) = (Vec::new(), Vec::new());
     while jobs.blocking_recv_many(&mut batch, JOBS_MAX) > 0 {
         // Errors from `answer.send` are ignored below, because the requester may have gone away.
         for job in batch.drain(..) {
@@ -58,7 +58,7 @@ pub(super) fn run_jobs(store: &ContentStore, disk: &Disk, mut jobs: mpsc::Receiv
                 }
                 // Defer the write, so that requests that queued up while the disk was busy share
                 // one write.
-                Job::Store(files, answer) => packs.push(Pack { files, answer }),
+                Job::Store(files, answer) => deferred_writes.push(DeferredWrite { files, answer }),
                 Job::Publish(incoming, answer) => {
                     let published =
                         retry_on_descriptor_shortage(|| store.publish(incoming.partial()));
@@ -68,17 +68,17 @@ pub(super) fn run_jobs(store: &ContentStore, disk: &Disk, mut jobs: mpsc::Receiv
                 }
                 // Perform the deferred writes first, so that a removal does not overtake them.
                 Job::Forget(digests) => {
-                    store_packs(store, disk, std::mem::take(&mut packs));
+                    perform_writes(store, disk, std::mem::take(&mut deferred_writes));
                     remove_files(store, digests);
                 }
             }
         }
-        store_packs(store, disk, std::mem::take(&mut packs));
+        perform_writes(store, disk, std::mem::take(&mut deferred_writes));
     }
 }
 
 /// A request to store files from memory.
-struct Pack {
+struct DeferredWrite {
     files: Vec<(Digest, Vec<u8>)>,
     answer: oneshot::Sender<Vec<StoreResult>>,
 }
@@ -111,7 +111,7 @@ fn remove_files(store: &ContentStore, mut digests: Vec<Digest>) {
     digests.retain(|digest| !store.remove_small(*digest));
     if !digests.is_empty() {
         // Record whether the disk is full, before the removals free space and hide that.
-        store.note_full_disk();
+        store.record_if_disk_full();
     }
     digests.into_iter().for_each(|digest| remove(store, digest));
     // Ignore errors, because the daemon's periodic compaction tries again.
@@ -127,17 +127,22 @@ fn remove(store: &ContentStore, digest: Digest) {
     }
 }
 
-fn store_packs(store: &ContentStore, disk: &Disk, mut packs: Vec<Pack>) {
-    let counts = Vec::from_iter(packs.iter().map(|pack| pack.files.len()));
-    let files = Vec::from_iter(packs.iter_mut().flat_map(|pack| pack.files.drain(..)));
+fn perform_writes(store: &ContentStore, disk: &Disk, mut deferred_writes: Vec<DeferredWrite>) {
+    let counts = Vec::from_iter(deferred_writes.iter().map(|write| write.files.len()));
+    let files = Vec::from_iter(
+        deferred_writes
+            .iter_mut()
+            .flat_map(|write| write.files.drain(..)),
+    );
     // Write consecutive files of up to `SMALL_FILE_BYTES_MAX` together, and each larger file on its
     // own.
     let groups = files.chunk_by(|(_, current), (_, next)| {
         current.len().max(next.len()) as u64 <= SMALL_FILE_BYTES_MAX
     });
     let mut results = groups.flat_map(|group| store_group(store, disk, group));
-    for (pack, count) in packs.into_iter().zip(counts) {
-        pack.answer
+    for (write, count) in deferred_writes.into_iter().zip(counts) {
+        write
+            .answer
             .send(results.by_ref().take(count).collect())
             .ok();
     }
@@ -149,7 +154,7 @@ fn store_group(store: &ContentStore, disk: &Disk, files: &[(Digest, Vec<u8>)]) -
         .watch(|| retry_on_descriptor_shortage(|| store.store_all(files)))
         .inspect_err(|error| store.note_error(error))
     {
-        Ok(matches) => matches
+        Ok(digest_matches) => digest_matches
             .into_iter()
             .map(|is_intact| {
                 if is_intact {

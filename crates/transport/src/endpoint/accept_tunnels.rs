@@ -86,7 +86,7 @@ impl AcceptTunnels {
             if self.context.is_overloaded.load(Ordering::Relaxed) {
                 continue;
             }
-            let tunnel = Tunnel {
+            let tunnel = AcceptedTcp {
                 context: Arc::clone(&self.context),
                 acceptor: self.acceptor.clone(),
                 config: self.config.clone(),
@@ -109,7 +109,7 @@ async fn wait_for_stop(stop: &mut watch::Receiver<Option<CloseCode>>) -> Option<
 }
 
 /// An accepted TCP connection. Its TLS handshake shows whether it is a tunnel or a file stream.
-struct Tunnel {
+struct AcceptedTcp {
     context: Arc<HandshakeContext>,
     acceptor: TlsAcceptor,
     config: EndpointConfig,
@@ -117,7 +117,7 @@ struct Tunnel {
     remote: SocketAddr,
 }
 
-impl Tunnel {
+impl AcceptedTcp {
     /// Accepts the link inside the tunnel, and waits until the link closes. A file stream is handed
     /// to `tcp_streams` instead.
     async fn serve(mut self, stream: TcpStream, permit: OwnedSemaphorePermit) {
@@ -145,8 +145,9 @@ impl Tunnel {
             Ok(Err(error)) => return log_refusal(self.remote.ip(), &error),
             Err(_) => return log_refusal(self.remote.ip(), &"the handshake took too long"),
         };
-        let server = (*self.context.default_config).clone();
-        let Ok(endpoint) = tunnel::endpoint(stream.into(), self.remote, self.config, Some(server))
+        let server_config = (*self.context.default_config).clone();
+        let Ok(endpoint) =
+            tunnel::endpoint(stream.into(), self.remote, self.config, Some(server_config))
         else {
             return;
         };

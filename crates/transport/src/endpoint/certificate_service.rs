@@ -31,7 +31,7 @@ use crate::runtime::ThreadPool;
 /// Answers or forwards the certificate requests that reach one listener.
 pub(super) struct CertificateService {
     credentials: Credentials,
-    connections: Semaphore,
+    connection_permits: Semaphore,
     /// Limits concurrent requests. The queue is FIFO, so a peer gains nothing by repeating a
     /// request.
     request_permits: Semaphore,
@@ -45,7 +45,7 @@ pub(super) struct CertificateService {
 #[derive(Default)]
 struct ForwardingState {
     /// The signatures of the requests being forwarded. A duplicate indicates a forwarding loop.
-    in_flight: BTreeSet<Vec<u8>>,
+    forwarded_signatures: BTreeSet<Vec<u8>>,
     /// The authority is assumed to be unreachable until this time.
     unreachable_until: Time,
 }
@@ -57,7 +57,7 @@ struct ForwardingGuard<'a>(&'a CertificateService, &'a [u8]);
 impl Drop for ForwardingGuard<'_> {
     fn drop(&mut self) {
         self.0
-            .with_forwarding(|state| state.in_flight.remove(self.1));
+            .with_forwarding(|state| state.forwarded_signatures.remove(self.1));
     }
 }
 
@@ -65,7 +65,7 @@ impl CertificateService {
     pub fn new(credentials: Credentials) -> CertificateService {
         CertificateService {
             credentials,
-            connections: Semaphore::new(CONNECTIONS_MAX),
+            connection_permits: Semaphore::new(CONNECTIONS_MAX),
             request_permits: Semaphore::new(REQUESTS_MAX),
             trust_list_permits: Semaphore::new(TRUST_LISTS_MAX),
             threads: ThreadPool::new("certificates", 2),
@@ -76,7 +76,7 @@ impl CertificateService {
 
     /// Answers the single message on a connection, and closes the connection.
     pub async fn serve(&self, connection: Connection) {
-        let code = match self.connections.try_acquire() {
+        let code = match self.connection_permits.try_acquire() {
             Ok(_permit) => self
                 .answer_message(&connection)
                 .await
@@ -118,7 +118,10 @@ impl CertificateService {
             // A trust query is a long poll. First allow time to deliver the reply. Then keep the
             // connection open until the list changes or `long_poll_time` expires. Closing the connection
             // tells the peer to ask again.
-            if timeout(REFUSAL_TIMEOUT, connection.closed()).await.is_err() {
+            if timeout(SHORT_REPLY_TIMEOUT, connection.closed())
+                .await
+                .is_err()
+            {
                 tokio::select! {
                     _ = connection.closed() => {}
                     _ = timeout(long_poll_time, changes.changed()) => {}
@@ -136,7 +139,7 @@ impl CertificateService {
         let is_refused = matches!(reply, CertificateReply::Refused(_));
         timeout(
             if is_refused {
-                REFUSAL_TIMEOUT
+                SHORT_REPLY_TIMEOUT
             } else {
                 TRANSFER_TIMEOUT
             },
@@ -196,11 +199,11 @@ impl CertificateService {
         request: &CertificateRequest,
     ) -> Option<CertificateReply> {
         let uses_token = is_applicant(&request.signer.clone().into());
-        let pools = self.credentials.pools_dir().filter(|_| uses_token)?;
+        let pools_dir = self.credentials.pools_dir().filter(|_| uses_token)?;
         let (request, peer_certificate) =
             (request.clone(), peer_chain(connection).first()?.clone());
         self.threads
-            .run(move || worker_tokens::redeem(&pools, &request, &peer_certificate))
+            .run(move || worker_tokens::redeem(&pools_dir, &request, &peer_certificate))
             .await
             .ok()?
     }
@@ -219,7 +222,9 @@ impl CertificateService {
         request.hops = request.hops.saturating_add(1);
         // Stop a request that has been forwarded too often, or that has come back in a loop.
         if request.hops > HOPS_MAX
-            || !self.with_forwarding(|state| state.in_flight.insert(request.signature.clone()))
+            || !self.with_forwarding(|state| {
+                state.forwarded_signatures.insert(request.signature.clone())
+            })
         {
             return None;
         }
@@ -259,7 +264,7 @@ const REQUEST_BYTES_MAX: usize = 16 << 10;
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for sending a refusal, and the time allowed for delivering the reply to a trust
 /// query.
-const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
+const SHORT_REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout for a forwarded request, shorter than the requester's own timeout.
 const FORWARD_TIMEOUT: Duration = REQUEST_TIMEOUT.saturating_sub(Duration::from_secs(1));
 /// The timeout for a worker's forwarded request, after which the worker gets the shared

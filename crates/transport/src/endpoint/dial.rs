@@ -96,15 +96,15 @@ pub fn dial<'a>(
 pub fn dial_parallel(
     address: SocketAddr,
     credentials: &Credentials,
-    expected_roles: Role,
+    expected_role: Role,
 ) -> BoxFuture<'_, Result<Link, DialError>> {
     Box::pin(async move {
         let target = Target {
             address,
             credentials,
             kind: LinkKind::Bulk,
-            expected: &[expected_roles],
-            thread: Some(&next_runtime()),
+            expected_roles: &[expected_role],
+            transfer_runtime: Some(&next_runtime()),
         };
         target.dial_udp(HANDSHAKE_TIMEOUT).await
     })
@@ -169,14 +169,14 @@ pub(super) async fn dial_once(
         address,
         credentials,
         kind,
-        expected: expected_roles,
-        thread: None,
+        expected_roles,
+        transfer_runtime: None,
     };
     if route::is_tunnelled(address) {
         return Box::pin(target.dial_ssh_tunnel()).await;
     }
     let ssh_tunnel = legacy_ssh_tunnel(credentials);
-    let before_tcp = match ssh_tunnel {
+    let tcp_delay = match ssh_tunnel {
         Some(_) => Some(KNOWN_TCP_DELAY),
         None => dial_history(credentials.peer())
             .tcp_delay(address)
@@ -184,7 +184,7 @@ pub(super) async fn dial_once(
     };
     let udp = target.dial_udp(timeouts.answer);
     let tcp = async {
-        match before_tcp {
+        match tcp_delay {
             Some(delay) => sleep(delay).await,
             None => return Err(DialError::NoAnswer { address }),
         }
@@ -201,7 +201,7 @@ pub(super) async fn dial_once(
         );
         // If UDP works, abandon the tunnel by reporting that TCP got no answer. A delay of
         // `KNOWN_TCP_DELAY` means that the peer is known to need TCP, so the probe is skipped.
-        if before_tcp != Some(KNOWN_TCP_DELAY) && probe.await == Ok(true) {
+        if tcp_delay != Some(KNOWN_TCP_DELAY) && probe.await == Ok(true) {
             return Err(DialError::NoAnswer { address });
         }
         target
@@ -234,8 +234,8 @@ pub async fn answers_by_udp(address: SocketAddr, credentials: &Credentials) -> b
         address,
         credentials,
         kind: LinkKind::Certificates,
-        expected: &Role::ALL,
-        thread: None,
+        expected_roles: &Role::ALL,
+        transfer_runtime: None,
     };
     let dialled = target.dial_udp(HANDSHAKE_TIMEOUT).await;
     if let Ok(link) = &dialled {
@@ -277,9 +277,9 @@ struct Target<'a> {
     address: SocketAddr,
     credentials: &'a Credentials,
     kind: LinkKind,
-    expected: &'a [Role],
+    expected_roles: &'a [Role],
     /// The transfer thread's runtime, for a parallel connection.
-    thread: Option<&'a Handle>,
+    transfer_runtime: Option<&'a Handle>,
 }
 
 impl Target<'_> {
@@ -300,12 +300,12 @@ impl Target<'_> {
             quinn::EndpointConfig::default(),
         );
         if Route::to(self.address) == Route::Loopback
-            || self.thread.is_some() && tuning::has_jumbo_frames(local, self.address)
+            || self.transfer_runtime.is_some() && tuning::has_jumbo_frames(local, self.address)
         {
             tuning::allow_large_packets(&mut config);
         }
         let endpoint = {
-            let _entered = self.thread.map(Handle::enter);
+            let _entered = self.transfer_runtime.map(Handle::enter);
             tuning::endpoint(local, config, None)?
         };
         self.connect(&endpoint, Carrier::Udp, answer_timeout).await
@@ -378,8 +378,8 @@ impl Target<'_> {
             address,
             credentials,
             kind,
-            expected: expected_roles,
-            thread,
+            expected_roles,
+            transfer_runtime,
         } = *self;
         let mut config = ClientConfig::new(tls::client(credentials, kind)?);
         let (role, streams) = (credentials.peer().role, tuning::streams_from_listener(kind));
@@ -387,7 +387,7 @@ impl Target<'_> {
         // gives them the `Quiet` profile, which sends keep-alives less often.
         let is_auxiliary = matches!(kind, LinkKind::Bulk | LinkKind::Certificates)
             || expected_roles == [Role::Catalog] && role != Role::Catalog;
-        let profile = match thread {
+        let profile = match transfer_runtime {
             Some(_) => Profile::Parallel,
             None if is_auxiliary && is_daemon_loop() => Profile::Quiet,
             None => Profile::Usual,
@@ -399,7 +399,7 @@ impl Target<'_> {
             streams,
         )));
         let connecting = {
-            let _entered = thread.map(Handle::enter);
+            let _entered = transfer_runtime.map(Handle::enter);
             endpoint.connect_with(config, address, SERVER_NAME)
         };
         let mut connecting = connecting.map_err(|source| DialError::Address { address, source })?;
@@ -435,7 +435,7 @@ impl Target<'_> {
                 connection,
                 admitted,
                 carrier,
-                thread.cloned(),
+                transfer_runtime.cloned(),
                 Some(credentials.clone()),
             )),
             Err(rejection) => Err(DialError::Denied { address, rejection }),

@@ -42,7 +42,7 @@ pub struct Link {
     last_traffic: Arc<Mutex<LastTraffic>>,
     window: Arc<PathWindow>,
     /// The transfer thread of a parallel connection.
-    thread: Option<Handle>,
+    transfer_runtime: Option<Handle>,
     parallel: Arc<Mutex<ParallelLinks>>,
 }
 
@@ -81,7 +81,7 @@ impl Link {
         Link {
             tcp: Arc::new(TcpPath::new(dialer)),
             window: Arc::new(PathWindow::new(connection.clone())),
-            thread,
+            transfer_runtime: thread,
             parallel: Arc::default(),
             connection,
             peer: admitted.peer,
@@ -179,12 +179,14 @@ impl Link {
 
     /// Returns whether this link is a parallel connection.
     pub fn is_parallel(&self) -> bool {
-        self.thread.is_some()
+        self.transfer_runtime.is_some()
     }
 
     /// Returns the runtime for async tasks that use this link's streams.
     pub fn runtime(&self) -> Handle {
-        self.thread.clone().unwrap_or_else(Handle::current)
+        self.transfer_runtime
+            .clone()
+            .unwrap_or_else(Handle::current)
     }
 
     /// Adds a parallel connection to the same peer. The returned link shares this link's rate
@@ -199,10 +201,10 @@ impl Link {
     pub fn parallel_links(&self) -> Vec<Link> {
         let ParallelLinks {
             open,
-            closed_traffic: ended,
+            closed_traffic,
         } = &mut *self.lock_parallel();
         for link in open.extract_if(.., |link| link.is_closed()) {
-            *ended = ended.plus(link.own_statistics());
+            *closed_traffic = closed_traffic.plus(link.own_statistics());
         }
         open.clone()
     }

@@ -68,10 +68,10 @@ pub fn listen(
     let routes = [Route::General, Route::Loopback];
     let configs = routes
         .map(|route| Profile::ALL.map(|profile| config(profile.transport(role, route, streams))));
-    let general = Arc::clone(&configs[Route::General as usize][Profile::Usual as usize]);
+    let default_config = Arc::clone(&configs[Route::General as usize][Profile::Usual as usize]);
     let mut endpoint_config = stateless_reset::endpoint_config(credentials);
     tuning::allow_large_packets(&mut endpoint_config);
-    let endpoint = tuning::endpoint(address, endpoint_config, Some((*general).clone()))?;
+    let endpoint = tuning::endpoint(address, endpoint_config, Some((*default_config).clone()))?;
     let address = endpoint
         .local_addr()
         .map_err(|source| EndpointError::Socket { address, source })?;
@@ -85,7 +85,7 @@ pub fn listen(
     let context = Arc::new(HandshakeContext {
         credentials: credentials.clone(),
         certificates: CertificateService::new(credentials.clone()),
-        default_config: general,
+        default_config,
         configs,
         policy,
         links: sender,
@@ -96,11 +96,11 @@ pub fn listen(
         "listener",
         accept_all(Arc::clone(&context), endpoint.clone()),
     );
-    let tunnels = watch::Sender::new(None);
+    let close_tunnels = watch::Sender::new(None);
     match tcp_listener(address) {
         Ok(listener) => {
             let context = Arc::clone(&context);
-            let accept_tunnels = AcceptTunnels::new(context, listener, tunnels.subscribe())?;
+            let accept_tunnels = AcceptTunnels::new(context, listener, close_tunnels.subscribe())?;
             accept_task.spawn("TCP listener", accept_tunnels.run());
         }
         Err(error) => {
@@ -111,7 +111,7 @@ pub fn listen(
         endpoint,
         address,
         links,
-        close_tunnels: tunnels,
+        close_tunnels,
         accept_task,
         context: Arc::downgrade(&context),
     })

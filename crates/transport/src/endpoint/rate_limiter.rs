@@ -44,9 +44,9 @@ pub struct RateLimiter(Option<Directions>);
 struct Directions {
     rate: LinkRate,
     /// When all outgoing bytes scheduled so far will have been sent.
-    outgoing: Mutex<Instant>,
+    outgoing_free_at: Mutex<Instant>,
     /// When all incoming bytes scheduled so far will have been received.
-    incoming: Mutex<Instant>,
+    incoming_free_at: Mutex<Instant>,
 }
 
 impl RateLimiter {
@@ -55,8 +55,8 @@ impl RateLimiter {
         let start = Instant::now();
         RateLimiter(Some(Directions {
             rate,
-            outgoing: Mutex::new(start),
-            incoming: Mutex::new(start),
+            outgoing_free_at: Mutex::new(start),
+            incoming_free_at: Mutex::new(start),
         }))
     }
 
@@ -83,14 +83,14 @@ impl RateLimiter {
     /// Waits until `bytes` may be sent.
     pub async fn wait_to_send(&self, bytes: usize) {
         if let Some(directions) = &self.0 {
-            directions.wait(&directions.outgoing, bytes).await;
+            directions.wait(&directions.outgoing_free_at, bytes).await;
         }
     }
 
     /// Accounts for `bytes` received bytes, and waits until more may be read.
     pub async fn wait_after_receive(&self, bytes: usize) {
         if let Some(directions) = &self.0 {
-            directions.wait(&directions.incoming, bytes).await;
+            directions.wait(&directions.incoming_free_at, bytes).await;
         }
     }
 }

@@ -101,7 +101,9 @@ impl Link {
             if let Some(credentials) = &self.tcp.dialer_credentials {
                 recv_stream.read_u8().await.ok()?;
                 let dialled = self.dial_stream(credentials, token).await;
-                let stream = dialled.inspect_err(|error| self.tcp.pause(error)).ok()?;
+                let stream = dialled
+                    .inspect_err(|error| self.tcp.record_failure(error))
+                    .ok()?;
                 send_stream.write_u8(1).await.ok()?;
                 Some(stream)
             } else {
@@ -165,15 +167,15 @@ impl Link {
         if !has_key(&stream, &self.keys) {
             return Err(io::Error::other("another process listens at the TCP port"));
         }
-        let mut greeting = token.to_vec();
-        greeting.resize(GREETING_BYTES, 0);
-        let greet = async {
-            stream.write_all(&greeting).await?;
+        let mut padded_token = token.to_vec();
+        padded_token.resize(PADDED_TOKEN_BYTES, 0);
+        let exchange_token = async {
+            stream.write_all(&padded_token).await?;
             stream.flush().await?;
-            stream.read_exact(&mut greeting).await
+            stream.read_exact(&mut padded_token).await
         };
         // Scale the time limit with the time that the TLS handshake took.
-        timeout(tls_timeout / 4 + 4 * started_at.elapsed(), greet).await??;
+        timeout(tls_timeout / 4 + 4 * started_at.elapsed(), exchange_token).await??;
         Ok(stream)
     }
 }
@@ -207,7 +209,7 @@ impl TcpTransfer {
 
     /// Makes the link use QUIC for a while. Call this after the stream has failed.
     pub fn fall_back_to_quic(&self, error: &dyn std::fmt::Display) {
-        self.path.pause(error);
+        self.path.record_failure(error);
     }
 }
 
@@ -244,7 +246,7 @@ impl TcpPath {
         }
     }
 
-    fn pause(&self, error: &dyn std::fmt::Display) {
+    fn record_failure(&self, error: &dyn std::fmt::Display) {
         tracing::debug!(why = %error, "TCP has failed; large files use QUIC for a while");
         *lock(&self.failed_at) = Some(Instant::now());
     }
@@ -255,20 +257,20 @@ impl TcpPath {
 /// # Errors
 /// Fails if no transfer of this peer expects the stream.
 pub(super) async fn deliver(mut stream: TlsOverTcp) -> io::Result<()> {
-    let mut greeting = vec![0; GREETING_BYTES];
-    stream.read_exact(&mut greeting).await?;
-    let expected = lock(&EXPECTED).remove(&greeting[..size_of::<Token>()]);
+    let mut padded_token = vec![0; PADDED_TOKEN_BYTES];
+    stream.read_exact(&mut padded_token).await?;
+    let expected = lock(&EXPECTED_STREAMS).remove(&padded_token[..size_of::<Token>()]);
     let Some(waiter) = expected.filter(|waiter| has_key(&stream, &waiter.keys)) else {
         return Err(io::Error::other("no transfer expects this TCP stream"));
     };
-    stream.write_all(&greeting).await?;
+    stream.write_all(&padded_token).await?;
     stream.flush().await?;
     // If the transfer has ended meanwhile, the send fails and the stream is dropped.
     waiter.sender.send(Box::new(stream)).ok();
     Ok(())
 }
 
-/// A guard for an entry in [`EXPECTED`], which it removes on drop.
+/// A guard for an entry in [`EXPECTED_STREAMS`], which it removes on drop.
 struct ExpectedStream {
     token: Token,
     arrival: oneshot::Receiver<Box<TlsOverTcp>>,
@@ -282,14 +284,14 @@ struct Waiter {
 impl ExpectedStream {
     fn register(token: Token, keys: Arc<[Digest]>) -> ExpectedStream {
         let (sender, arrival) = oneshot::channel();
-        lock(&EXPECTED).insert(token, Waiter { keys, sender });
+        lock(&EXPECTED_STREAMS).insert(token, Waiter { keys, sender });
         ExpectedStream { token, arrival }
     }
 }
 
 impl Drop for ExpectedStream {
     fn drop(&mut self) {
-        lock(&EXPECTED).remove(&self.token);
+        lock(&EXPECTED_STREAMS).remove(&self.token);
     }
 }
 
@@ -332,7 +334,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 type Token = [u8; 32];
 
 /// The transfers in this process that are waiting for their TCP stream to arrive.
-static EXPECTED: Mutex<BTreeMap<Token, Waiter>> = Mutex::new(BTreeMap::new());
+static EXPECTED_STREAMS: Mutex<BTreeMap<Token, Waiter>> = Mutex::new(BTreeMap::new());
 /// Limits the TCP streams of a process, because each has a file descriptor and socket buffers.
 static OPEN_STREAMS: Semaphore = Semaphore::const_new(64);
 
@@ -341,7 +343,7 @@ pub(super) const ALPN: &[u8] = b"muster-stream/1";
 /// Size to which the token is padded, larger than a jumbo frame. If the path drops full-size
 /// packets because of an MTU mismatch, the set-up then fails quickly instead of a transfer
 /// stalling.
-const GREETING_BYTES: usize = 12 << 10;
+const PADDED_TOKEN_BYTES: usize = 12 << 10;
 /// The smallest transfer that saves more CPU time than a TLS handshake costs.
 const NEAR_BYTES_MIN: u64 = 4 << 20;
 /// The smallest transfer that is worth the five round trips of the set-up on a long path.

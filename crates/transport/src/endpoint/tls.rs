@@ -179,8 +179,8 @@ impl ClientCertVerifier for ClientVerifier {
         if is_applicant(end_entity) {
             return Ok(ClientCertVerified::assertion());
         }
-        let clients = &self.0.known().client_verifier;
-        clients.verify_client_cert(end_entity, &[], now)
+        let verifier = &self.0.known().client_verifier;
+        verifier.verify_client_cert(end_entity, &[], now)
     }
 
     fn verify_tls12_signature(
@@ -237,8 +237,8 @@ impl ServerCertVerifier for ServerVerifier {
                 TrustedKeys::of(authority).map_err(|_| unknown())?.known()
             }
         };
-        let servers = &verifiers.server_verifier;
-        servers.verify_server_cert(end_entity, &[], server_name, ocsp_response, now)
+        let verifier = &verifiers.server_verifier;
+        verifier.verify_server_cert(end_entity, &[], server_name, ocsp_response, now)
     }
 
     fn verify_tls12_signature(

@@ -64,13 +64,18 @@ async fn exchange_with(credentials: Credentials, address: SocketAddr) {
         // A foreman polls rarely, because it also receives the list over its regular links. Its
         // queries only tell the peer which list it has.
         let is_foreman = credentials.peer().role == Role::Foreman;
-        let mut next_poll = Instant::now() + if is_foreman { LONG_INTERVAL } else { INTERVAL };
+        let mut next_poll = Instant::now()
+            + if is_foreman {
+                RARE_POLL_INTERVAL
+            } else {
+                POLL_INTERVAL
+            };
         if let Ok(link) = connect(address, &anonymous).await {
             let is_answered = sync_trust_list(&link, &credentials).await.is_some();
             if !is_answered && link.is_closed() {
                 // The peer probably runs an older release, which logs each query as an error, so
                 // poll it rarely.
-                next_poll += LONG_INTERVAL;
+                next_poll += RARE_POLL_INTERVAL;
             } else if is_answered && !is_foreman {
                 // Long poll: the peer closes the connection when it has a newer list.
                 tokio::select! {
@@ -97,10 +102,10 @@ pub async fn push_trust_list(
     // The first exchange delivers the list, and the second confirms that the peer has it.
     for _ in 0..2 {
         let link = connect(address, &anonymous).await.ok()?;
-        let number = sync_trust_list(&link, credentials).await;
+        let peer_number = sync_trust_list(&link, credentials).await;
         let recipient = (link.peer().clone(), link.member_key());
         link.finish(CloseCode::Done).await;
-        if number? >= credentials.trusted().number() {
+        if peer_number? >= credentials.trusted().number() {
             return Some(recipient);
         }
     }
@@ -139,13 +144,13 @@ pub(super) async fn answer_query(
     // The handshake was anonymous, so the peer's real certificate comes in the query. The peer
     // counts as a member of the federation only if that certificate is valid, and the peer has
     // proved that it owns the key by using it in the handshake.
-    let has_key = peer_chain(connection)
+    let owns_key = peer_chain(connection)
         .first()
         .is_some_and(|presented| keys_of(presented).first() == keys_of(&certificate).first());
     let member = check_signer(trusted, credentials.federation(), &certificate)
         .ok()
-        .filter(|_| has_key);
-    let number = trusted.number();
+        .filter(|_| owns_key);
+    let our_number = trusted.number();
     if let Some((_, keys)) = &member {
         // `keys[0]` is the peer's own key. `keys[1]` is its host's key, which exists only if the
         // host joined by invitation.
@@ -159,26 +164,31 @@ pub(super) async fn answer_query(
                 port,
             ));
         }
-        if let Some(key) = keys.get(1) {
-            contacts::record(credentials, *key, connection.remote_address().ip());
+        if let Some(host_key) = keys.get(1) {
+            contacts::record(credentials, *host_key, connection.remote_address().ip());
         }
-        if let (Some(dir), Some(key)) = (credentials.authority_dir(), keys.get(1).copied())
-            && query.number >= number
+        if let (Some(dir), Some(host_key)) = (credentials.authority_dir(), keys.get(1).copied())
+            && query.number >= our_number
         {
             // Record that the member has the current list. After a failure, the member just stays
             // listed as unconfirmed.
-            key_files::run_briefly(move || members::confirm(&dir, &key, number).ok()).await;
+            key_files::run_briefly(move || members::confirm(&dir, &host_key, our_number).ok())
+                .await;
         }
     }
     let trust = trusted
         .signed()
-        .filter(|_| member.is_some() && query.number < number);
+        .filter(|_| member.is_some() && query.number < our_number);
     write(
         &mut send_stream,
-        &postcard::to_stdvec(&TrustReply { number, trust }).ok()?,
+        &postcard::to_stdvec(&TrustReply {
+            number: our_number,
+            trust,
+        })
+        .ok()?,
     )
     .await?;
-    if query.number > number {
+    if query.number > our_number {
         let (mut send_stream, mut recv_stream) = connection.accept_bi().await.ok()?;
         let _permit = list_permits.acquire().await;
         trusted.learn(&decode(
@@ -189,14 +199,14 @@ pub(super) async fn answer_query(
     Some(if member.is_some() {
         LONG_POLL_MAX
     } else {
-        INTERVAL
+        POLL_INTERVAL
     })
 }
 
 /// Minimum interval between queries, short enough for a list to travel three hops within ten
 /// seconds.
-const INTERVAL: Duration = Duration::from_secs(3);
-const LONG_INTERVAL: Duration = Duration::from_secs(600);
+const POLL_INTERVAL: Duration = Duration::from_secs(3);
+const RARE_POLL_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Maximum duration of a member's long poll.
 const LONG_POLL_MAX: Duration = Duration::from_secs(120);

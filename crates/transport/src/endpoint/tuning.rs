@@ -36,7 +36,7 @@ pub(super) const HANDSHAKES_MAX: usize = 1_024;
 const IDLE_TIMEOUT_MS: u32 = 12_000;
 /// The number of keep-alives per idle timeout, which gives one every 2 s. A restarted process
 /// answers the first keep-alive with a stateless reset, so its peers reconnect within that time.
-const KEEP_ALIVES: u32 = 6;
+const KEEP_ALIVES_PER_TIMEOUT: u32 = 6;
 /// Keep-alive interval for user commands. It is short so that a command quickly notices a restarted
 /// master while the user waits.
 const COMMAND_KEEP_ALIVE: Duration = Duration::from_millis(300);
@@ -76,13 +76,13 @@ pub(super) const BULK_STREAMS: u32 = 32;
 const GENERAL_MTU_BYTES: u16 = 1_452;
 /// Largest UDP payload on loopback and on networks with jumbo frames. Larger packets are faster,
 /// because the cost is mostly per packet.
-const LOOPBACK_MTU_BYTES: u16 = 6_500;
-/// The largest UDP payload accepted, slightly above [`LOOPBACK_MTU_BYTES`].
-const LOOPBACK_RECEIVE_BYTES: u16 = 6_600;
+const LARGE_MTU_BYTES: u16 = 6_500;
+/// The largest UDP payload accepted, slightly above [`LARGE_MTU_BYTES`].
+const RECEIVE_BYTES_MAX: u16 = 6_600;
 
 /// quinn sends up to ten packets per system call, and together they must fit in one UDP datagram.
 const _: () = assert!(
-    LOOPBACK_MTU_BYTES as u32 * 10 <= 65_507,
+    LARGE_MTU_BYTES as u32 * 10 <= 65_507,
     "a batch of packets fits one system call"
 );
 const _: () = assert!(
@@ -90,11 +90,11 @@ const _: () = assert!(
     "a stream's window is no more than 2 048 packets"
 );
 const _: () = assert!(
-    KEEP_ALIVES > 3,
+    KEEP_ALIVES_PER_TIMEOUT > 3,
     "a connection survives two lost keep-alives"
 );
 const _: () = assert!(
-    LOOPBACK_MTU_BYTES <= LOOPBACK_RECEIVE_BYTES,
+    LARGE_MTU_BYTES <= RECEIVE_BYTES_MAX,
     "what is sent can be received"
 );
 
@@ -118,7 +118,7 @@ pub fn link_timeout() -> muster_proto::Span {
 
 /// Returns the keep-alive interval for a daemon's connections.
 pub(super) fn keep_alive_interval() -> Duration {
-    Duration::from_millis(idle_timeout_ms().into()) / KEEP_ALIVES
+    Duration::from_millis(idle_timeout_ms().into()) / KEEP_ALIVES_PER_TIMEOUT
 }
 
 /// The kind of path to a peer.
@@ -206,7 +206,7 @@ pub(super) fn transport(role: Role, route: Route, streams: StreamLimits) -> Tran
         // connection's cost.
         Route::Loopback => {
             config
-                .initial_mtu(LOOPBACK_MTU_BYTES)
+                .initial_mtu(LARGE_MTU_BYTES)
                 .mtu_discovery_config(None);
         }
     }
@@ -227,7 +227,7 @@ fn parallel_transport(role: Role, route: Route, streams: StreamLimits) -> Transp
         .congestion_controller_factory(Arc::new(AdaptiveCongestion { known_bytes_per_s }));
     if route == Route::General {
         let mut mtu = MtuDiscoveryConfig::default();
-        mtu.upper_bound(LOOPBACK_MTU_BYTES);
+        mtu.upper_bound(LARGE_MTU_BYTES);
         config.mtu_discovery_config(Some(mtu));
     }
     config
@@ -305,7 +305,7 @@ pub(super) fn has_jumbo_frames(local: SocketAddr, address: SocketAddr) -> bool {
 /// Lets an endpoint receive the largest packets that are sent.
 pub(super) fn allow_large_packets(config: &mut EndpointConfig) {
     config
-        .max_udp_payload_size(LOOPBACK_RECEIVE_BYTES)
+        .max_udp_payload_size(RECEIVE_BYTES_MAX)
         .expect("the size is within QUIC's bounds");
 }
 

@@ -17,7 +17,7 @@ pub(super) const UDP_PROBE_TIME: Duration = Duration::from_millis(100);
 ///
 /// If such a peer stops answering, it is more likely to be restarting than to be behind a new
 /// firewall. Trying TCP at once would only make thousands of workers dial it twice.
-const UDP_TRIES: u32 = 3;
+const FAILURES_BEFORE_TCP: u32 = 3;
 /// The delay before also trying TCP, for an address that has answered over UDP before.
 pub(crate) const TCP_DELAY: Duration = Duration::from_secs(1);
 /// The delay before also trying TCP, for an address that was last reached over TCP.
@@ -63,7 +63,7 @@ impl DialHistory {
         match history.get(&address) {
             None => Some(FIRST_TCP_DELAY),
             Some(&u32::MAX) => Some(KNOWN_TCP_DELAY),
-            Some(tries) => (*tries >= UDP_TRIES).then_some(TCP_DELAY),
+            Some(failures) => (*failures >= FAILURES_BEFORE_TCP).then_some(TCP_DELAY),
         }
     }
 
@@ -79,7 +79,7 @@ impl DialHistory {
             DialOutcome::Not => {
                 history
                     .entry(address)
-                    .and_modify(|tries| *tries = tries.saturating_add(1));
+                    .and_modify(|failures| *failures = failures.saturating_add(1));
             }
         }
     }

@@ -29,10 +29,10 @@ pub struct PathWindow {
 #[derive(Debug)]
 struct WindowState {
     /// How many bytes may be outstanding at once.
-    target: u64,
+    outstanding_max: u64,
     measured_at: Instant,
     /// The total bytes received at `measured_at`.
-    measured_bytes: u64,
+    received_at_measurement: u64,
     /// Bytes that have been requested but not yet consumed.
     outstanding: u64,
     /// The full size of all responses that are still being received. For example, a 2 MiB response
@@ -42,7 +42,7 @@ struct WindowState {
     sending_bytes: u64,
     send_window: u64,
     /// The bytes that this connection has charged to the process-wide budget.
-    charged: u64,
+    charged_bytes: u64,
 }
 
 /// Window space reserved for an expected response. Dropping the credit releases the space.
@@ -63,14 +63,14 @@ pub struct SendCredit {
 impl PathWindow {
     pub(super) fn new(connection: Connection) -> PathWindow {
         let state = Mutex::new(WindowState {
-            target: WINDOW_BYTES_MIN,
+            outstanding_max: WINDOW_BYTES_MIN,
             measured_at: Instant::now(),
-            measured_bytes: 0,
+            received_at_measurement: 0,
             outstanding: 0,
             receiving_bytes: 0,
             sending_bytes: 0,
             send_window: WINDOW_BYTES_MIN,
-            charged: 0,
+            charged_bytes: 0,
         });
         PathWindow {
             connection,
@@ -89,16 +89,17 @@ impl PathWindow {
         let elapsed = state.measured_at.elapsed();
         if rtt >= LONG_RTT_MIN && elapsed >= (rtt / 2).max(MEASURED_TIME_MIN) {
             let received = self.connection.stats().udp_rx.bytes;
-            let arrived = received - std::mem::replace(&mut state.measured_bytes, received);
+            let arrived =
+                received - std::mem::replace(&mut state.received_at_measurement, received);
             let desired = (3.0 * arrived as f64 * rtt.div_duration_f64(elapsed)) as u64;
             // The limit grows at once, but shrinks by at most an eighth per measurement.
-            state.target = desired
-                .max(state.target * 7 / 8)
+            state.outstanding_max = desired
+                .max(state.outstanding_max * 7 / 8)
                 .clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
             state.measured_at += elapsed;
         }
         state
-            .target
+            .outstanding_max
             .min(state.outstanding.max(WINDOW_BYTES_MIN) + free_budget())
     }
 
@@ -170,7 +171,10 @@ impl PathWindow {
         }
         let charged = excess(state.outstanding) + excess(send_window);
         CHARGED_BYTES.fetch_add(charged, Relaxed);
-        CHARGED_BYTES.fetch_sub(std::mem::replace(&mut state.charged, charged), Relaxed);
+        CHARGED_BYTES.fetch_sub(
+            std::mem::replace(&mut state.charged_bytes, charged),
+            Relaxed,
+        );
     }
 
     fn needed_send_window(&self, sending_bytes: u64) -> u64 {

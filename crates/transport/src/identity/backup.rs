@@ -112,8 +112,8 @@ pub fn restore_backup<E: From<IdentityError>>(
 ) -> Result<BackupSummary, E> {
     let backup = Backup::parse(text)?;
     let restored = Authority::parse(&backup.key).map_err(IdentityError::Unusable)?;
-    let signed = backup.trust.as_deref().and_then(trusted_keys::parse);
-    signed.map(|signed| restored.trusted.learn(&signed));
+    let trust_list = backup.trust.as_deref().and_then(trusted_keys::parse);
+    trust_list.map(|trust_list| restored.trusted.learn(&trust_list));
     let existing = key_files::read(&dir.join(KEY_FILE)).ok().flatten();
     let existing = existing.and_then(|text| Authority::parse(&text).ok());
     if existing.is_some_and(|authority| authority.federation != restored.federation)
@@ -122,7 +122,7 @@ pub fn restore_backup<E: From<IdentityError>>(
         // The trust list in `dir` may show that the backup's key has since been replaced, in which
         // case the current authority is no longer `restored`. The existing keys then stay in place,
         // and `write_into` fails with `Outdated`.
-        trusted_keys::load(dir).map(|signed| restored.trusted.learn(&signed));
+        trusted_keys::load(dir).map(|trust_list| restored.trusted.learn(&trust_list));
         if restored.trusted.authority() == restored.certificate {
             set_aside()?;
         }
@@ -143,7 +143,7 @@ impl Backup {
             .members
             .keys()
             .all(|key| key.parse::<Digest>().is_ok());
-        let has_damaged_sites = backup
+        let is_deployment_damaged = backup
             .deployment
             .as_ref()
             .is_some_and(|(text, hash)| blake3::hash(text.as_bytes()).to_string() != *hash);
@@ -152,7 +152,7 @@ impl Backup {
                 "this backup was written by a later release of Muster; install that release to \
                  restore it",
             ))
-        } else if backup.check != backup.hash() || !has_valid_keys || has_damaged_sites {
+        } else if backup.check != backup.hash() || !has_valid_keys || is_deployment_damaged {
             Err(invalid("this backup is damaged"))
         } else {
             Ok(backup)

@@ -57,14 +57,14 @@ pub(crate) struct Certificate {
     /// Like `certified`, but including the authority's certificate, for peers that do not know the
     /// authority yet.
     pub(crate) certified_with_authority: Arc<CertifiedKey>,
-    begins_ms: u64,
-    ends_ms: u64,
+    valid_from_ms: u64,
+    valid_until_ms: u64,
     /// The digest of `key`, then the digest of the host key that requested the certificate, if any.
     keys: Vec<Digest>,
     /// Whether the workers of a site share this certificate.
     is_shared: bool,
     /// A self-signed certificate with the name of the worker that uses a shared certificate.
-    name: Option<CertificateDer<'static>>,
+    name_certificate: Option<CertificateDer<'static>>,
     pem: String,
 }
 
@@ -112,8 +112,12 @@ impl Credentials {
     pub fn from_pem(text: &str) -> Result<Credentials, PemError> {
         let certificate = Certificate::parse(text)?;
         let federation = federation_of(&certificate.authority)?;
-        let peer = peer_of_chain(&certificate.leaf, certificate.name.as_slice(), &federation)
-            .map_err(PemError::Peer)?;
+        let peer = peer_of_chain(
+            &certificate.leaf,
+            certificate.name_certificate.as_slice(),
+            &federation,
+        )
+        .map_err(PemError::Peer)?;
         let trusted = TrustedKeys::of(certificate.authority.clone())?;
         Ok(Credentials::new(peer, federation, certificate, trusted))
     }
@@ -165,7 +169,7 @@ impl Credentials {
 
     /// When the certificate expires, in milliseconds since 1970.
     pub fn expires_ms(&self) -> u64 {
-        self.certificate().ends_ms
+        self.certificate().valid_until_ms
     }
 
     /// Makes these credentials renew themselves with the authority in `dir`.
@@ -195,7 +199,7 @@ impl Credentials {
         } else {
             Standing::Current
         };
-        let (begins_ms, ends_ms) = (current.begins_ms, current.ends_ms);
+        let (begins_ms, ends_ms) = (current.valid_from_ms, current.valid_until_ms);
         HeldCertificate {
             begins_ms,
             ends_ms,
@@ -362,12 +366,12 @@ impl Certificate {
             pem: encode_pem(&leaf, &key, &authority, name.as_ref()),
             keys: keys_of(&leaf),
             is_shared: peer.is_some_and(|peer| is_shared(&peer)),
-            begins_ms,
-            ends_ms,
+            valid_from_ms: begins_ms,
+            valid_until_ms: ends_ms,
             leaf,
             authority,
             key,
-            name,
+            name_certificate: name,
         })
     }
 
@@ -378,9 +382,9 @@ impl Certificate {
         authority: CertificateDer<'static>,
         peer: &Peer,
     ) -> Result<Certificate, IdentityError> {
-        let is_named = self.is_shared && !is_shared(peer);
-        let name =
-            is_named.then(|| self_signed(&self.key, &format!("{WORKER_NAME_PREFIX}{}", peer.name)));
+        let needs_name_certificate = self.is_shared && !is_shared(peer);
+        let name = needs_name_certificate
+            .then(|| self_signed(&self.key, &format!("{WORKER_NAME_PREFIX}{}", peer.name)));
         Certificate::new(leaf, self.key.clone_key(), authority, name.transpose()?)
             .map_err(IdentityError::Unusable)
     }

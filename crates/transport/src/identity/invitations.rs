@@ -29,11 +29,11 @@ pub struct Token {
     /// The federation's id. Its name is this number in hexadecimal.
     federation: u64,
     /// A prefix of the digest of the authority's key.
-    authority: [u8; AUTHORITY_BYTES],
+    authority_digest: [u8; AUTHORITY_BYTES],
     /// Addresses of processes that answer or forward certificate requests.
     pub addresses: Vec<String>,
     /// How many entries at the start of `addresses` are catalog replicas.
-    pub replicas: usize,
+    pub replica_count: usize,
 }
 
 impl std::fmt::Debug for Token {
@@ -74,14 +74,14 @@ impl std::fmt::Display for Token {
         let mut bytes = [
             &self.secret[..],
             &self.federation.to_be_bytes(),
-            &self.authority,
+            &self.authority_digest,
         ]
         .concat();
         // Mark the end of the catalog replicas by repeating the first address. For example, the
         // replicas A and B and another address C are written as `A,B,A,C`. Older releases, which do
         // not know this marker, just try A twice.
-        let (replicas, others) = self.addresses.split_at(self.replicas);
-        let addresses = [replicas, &replicas[..self.replicas.min(1)], others].concat();
+        let (replicas, others) = self.addresses.split_at(self.replica_count);
+        let addresses = [replicas, &replicas[..self.replica_count.min(1)], others].concat();
         bytes.extend(addresses.join(",").as_bytes());
         let checksum = blake3::hash(&bytes);
         bytes.extend(&checksum.as_bytes()[..CHECKSUM_BYTES]);
@@ -120,10 +120,10 @@ impl FromStr for Token {
         let replicas = (1..addresses.len()).find(|index| addresses[*index] == addresses[0]);
         replicas.map(|index| addresses.remove(index));
         Ok(Token {
-            replicas: replicas.unwrap_or(0),
+            replica_count: replicas.unwrap_or(0),
             secret: *secret,
             federation: u64::from_be_bytes(*federation),
-            authority: *authority,
+            authority_digest: *authority,
             addresses,
         })
     }
@@ -143,15 +143,15 @@ impl Token {
         Ok(Token {
             secret,
             federation,
-            authority,
+            authority_digest: authority,
             addresses: Vec::new(),
-            replicas: 0,
+            replica_count: 0,
         })
     }
 
     /// Returns whether this token was created for `text`.
     pub(crate) fn is_for_text(&self, text: &str) -> bool {
-        blake3::hash(text.as_bytes()).as_bytes()[..AUTHORITY_BYTES] == self.authority
+        blake3::hash(text.as_bytes()).as_bytes()[..AUTHORITY_BYTES] == self.authority_digest
     }
 
     /// The federation's name.
@@ -161,7 +161,7 @@ impl Token {
 
     /// Returns whether `authority` issued this token.
     pub(crate) fn is_issued_by(&self, authority: &CertificateDer<'_>) -> bool {
-        key_digest(authority).is_some_and(|key| key.0[..AUTHORITY_BYTES] == self.authority)
+        key_digest(authority).is_some_and(|key| key.0[..AUTHORITY_BYTES] == self.authority_digest)
     }
 
     /// Derives the one-time key and its self-signed certificate.
@@ -254,13 +254,13 @@ impl Authority {
         }
         self.remember_addresses(&addresses)?;
         Ok(Token {
-            replicas: addresses
+            replica_count: addresses
                 .iter()
                 .filter(|address| replicas.contains(address))
                 .count(),
             secret,
             federation: u64::from_str_radix(&self.federation, 16).unwrap_or(0),
-            authority,
+            authority_digest: authority,
             addresses,
         })
     }
@@ -300,8 +300,8 @@ impl Authority {
         let Some(id) = key_digest(token_certificate) else {
             return Ok(Err(CertificateRefusal::Malformed));
         };
-        let used = dir.join(format!("{id}.for-{applicant}"));
-        if let Some(invitation) = read(&used)? {
+        let redeemed_path = dir.join(format!("{id}.for-{applicant}"));
+        if let Some(invitation) = read(&redeemed_path)? {
             return Ok(Ok(invitation));
         }
         for path in files(&dir).filter(|path| is_remaining_use_of(path, &id)) {
@@ -314,7 +314,7 @@ impl Authority {
             if let Some(refusal) = check(&invitation)? {
                 return Ok(Err(refusal));
             }
-            match fs::rename(&path, &used) {
+            match fs::rename(&path, &redeemed_path) {
                 Ok(()) => return Ok(Ok(invitation)),
                 // Another host took this use first, so try the next.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -445,9 +445,9 @@ mod tests {
     fn token_round_trips_and_corruption_is_detected() {
         let token = Token {
             secret: [7; 16],
-            replicas: 1,
+            replica_count: 1,
             federation: 0x0123_4567_89ab_cdef,
-            authority: [9; 16],
+            authority_digest: [9; 16],
             addresses: vec![
                 "a.example.org:9123".to_owned(),
                 "[2001:db8::1]:9123".to_owned(),

@@ -290,10 +290,10 @@ impl Authority {
         };
         let applicant = CertificateDer::from(wanted.applicant.clone());
         let key = spki_of(&applicant).and_then(|key| Ok(SubjectPublicKeyInfo::from_der(&key)?));
-        let (Ok(key), Some(digest)) = (key, key_digest(&applicant)) else {
+        let (Ok(key), Some(applicant_key)) = (key, key_digest(&applicant)) else {
             return Ok(Err(CertificateRefusal::Malformed));
         };
-        if let Some(reason) = self.trusted().revocation(&[digest]) {
+        if let Some(reason) = self.trusted().revocation(&[applicant_key]) {
             return Ok(Err(CertificateRefusal::Revoked(reason)));
         }
         // A self-signed signer is an invitation's one-time key. Lock the directory in that case,
@@ -302,9 +302,9 @@ impl Authority {
         let is_invited = super::is_applicant(&signer);
         let _lock = is_invited.then(|| self.begin_change()).transpose()?;
         let approved = if is_invited {
-            self.approve_invited_request(&signer, &digest, &wanted)?
+            self.approve_invited_request(&signer, &applicant_key, &wanted)?
         } else {
-            self.approve_member_request(&self.current_certificate(signer)?, &digest, &wanted)
+            self.approve_member_request(&self.current_certificate(signer)?, &applicant_key, &wanted)
         };
         let approved = match approved {
             Ok(approved) => approved,
@@ -315,7 +315,7 @@ impl Authority {
         if approved.is_member {
             self.record_member(&leaf)?;
         }
-        tracing::debug!(who = %approved.subject, key = ?digest, "issued a certificate");
+        tracing::debug!(who = %approved.subject, key = ?applicant_key, "issued a certificate");
         Ok(Ok((leaf, self.trust()?)))
     }
 
@@ -395,7 +395,7 @@ impl Authority {
         // Choose the new certificate's lifetime, or `None` to refuse. A signer with a host key is a
         // process, and a signer without one is a member. Both may renew their own certificate, but
         // may not change its identity.
-        let life_ms = match (is_renewal, signer_host_key) {
+        let lifetime_ms = match (is_renewal, signer_host_key) {
             (true, Some(_)) if signer_peer == subject && signer_peer.role == Role::Worker => {
                 Some(WORKER_LIFE_MS)
             }
@@ -409,7 +409,7 @@ impl Authority {
             }
             (false, Some(_)) => None,
         };
-        let Some(life_ms) = life_ms else {
+        let Some(lifetime_ms) = lifetime_ms else {
             return Err(CertificateRefusal::NotAllowed {
                 holder: signer_peer.to_string(),
                 wanted: subject.to_string(),
@@ -422,7 +422,7 @@ impl Authority {
             } else {
                 keys.first().copied()
             },
-            lifetime_ms: life_ms,
+            lifetime_ms,
             is_member: is_renewal && signer_host_key.is_none(),
         })
     }

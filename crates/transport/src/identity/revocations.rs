@@ -80,8 +80,8 @@ impl Authority {
         list.authorities.insert(0, next.certificate.to_vec());
         // Stage the new key first. It replaces the old key only after its trust list is written,
         // and `authority.pem` is then recreated from the new key.
-        let next_key = dir.join(NEXT_KEY_FILE);
-        key_files::write_atomically(&next_key, &text, WriteMode::Replace)?;
+        let staged_key_path = dir.join(NEXT_KEY_FILE);
+        key_files::write_atomically(&staged_key_path, &text, WriteMode::Replace)?;
         let trust = next.publish_in(dir, list, successors, &self.trusted)?;
         Authority::finish_replacement(dir)?;
         Ok(trust)
@@ -90,22 +90,22 @@ impl Authority {
     /// Installs the staged key of the next authority if its trust list has been written, and
     /// otherwise removes the staged key.
     pub(super) fn finish_replacement(dir: &std::path::Path) -> Result<(), IdentityError> {
-        let next_key = dir.join(NEXT_KEY_FILE);
-        let Some(text) = key_files::read(&next_key)? else {
+        let staged_key_path = dir.join(NEXT_KEY_FILE);
+        let Some(text) = key_files::read(&staged_key_path)? else {
             return Ok(());
         };
         let list = trusted_keys::load(dir).and_then(|trust| TrustList::decode(&trust.list));
         let newest = list.and_then(|list| list.authorities.into_iter().next());
         let next = Authority::parse(&text).ok();
         let disk_error = |source| IdentityError::Disk {
-            path: next_key.clone(),
+            path: staged_key_path.clone(),
             source,
         };
         if newest.is_none() || next.map(|next| next.certificate.to_vec()) != newest {
-            return fs::remove_file(&next_key).map_err(disk_error);
+            return fs::remove_file(&staged_key_path).map_err(disk_error);
         }
         fs::remove_file(dir.join(CERTIFICATE_FILE)).ok();
-        fs::rename(&next_key, dir.join(KEY_FILE)).map_err(disk_error)
+        fs::rename(&staged_key_path, dir.join(KEY_FILE)).map_err(disk_error)
     }
 
     /// Stops trusting all but the newest authority. Members without a certificate from that

@@ -33,7 +33,7 @@ pub(super) struct Sources {
     port: Option<u16>,
     attempts: RenewalAttempts,
     /// The error of the last renewal attempt.
-    failure: Option<String>,
+    last_error: Option<String>,
     /// The earliest expiry among the host's certificates.
     host_expires_ms: Option<u64>,
     /// Fallback credentials that workers share while the authority is unreachable and cannot issue
@@ -153,22 +153,23 @@ impl Credentials {
 
     /// Returns whether the back-off allows another attempt at the renewal or replacement in `need`.
     pub(crate) fn is_due_for(&self, need: Need) -> bool {
-        let trust_number = self.trusted().number();
-        self.with_sources(|sources| sources.attempts.is_due(wall_ms(), need, trust_number))
+        let trust_list_number = self.trusted().number();
+        self.with_sources(|sources| sources.attempts.is_due(wall_ms(), need, trust_list_number))
     }
 
     /// Records a renewal attempt. `remaining_need` is what the certificate still needs afterwards.
     /// Logs each new error once.
     pub(crate) fn record_attempt(&self, remaining_need: Need, error: Option<&IdentityError>) {
-        let (trust_number, failure) = (self.trusted().number(), error.map(ToString::to_string));
+        let (trust_list_number, failure) =
+            (self.trusted().number(), error.map(ToString::to_string));
         self.with_sources(|sources| {
             sources
                 .attempts
-                .note(wall_ms(), remaining_need, trust_number);
-            if let Some(error) = failure.as_ref().filter(|_| failure != sources.failure) {
+                .note(wall_ms(), remaining_need, trust_list_number);
+            if let Some(error) = failure.as_ref().filter(|_| failure != sources.last_error) {
                 tracing::warn!(%error, "cannot renew a certificate; trying again");
             }
-            sources.failure = failure;
+            sources.last_error = failure;
         });
     }
 
@@ -188,7 +189,7 @@ impl Credentials {
         let (own_expiry_ms, now_ms) = (self.expires_ms(), wall_ms());
         self.with_sources(|sources| {
             let expires_ms = own_expiry_ms.min(sources.host_expires_ms.unwrap_or(u64::MAX));
-            let failure = sources.failure.as_ref();
+            let failure = sources.last_error.as_ref();
             let mut notes = Vec::from_iter(expiry_warning(expires_ms, now_ms, failure));
             let recent = sources
                 .refusals

@@ -105,13 +105,13 @@ impl JoinedHost {
     }
 
     /// Returns the unresolved addresses through which the host joined.
-    pub fn address_texts(&self) -> Vec<String> {
+    pub fn unresolved_addresses(&self) -> Vec<String> {
         read_lines(&root_of(&self.dir).join(ADDRESSES_FILE)).unwrap_or_default()
     }
 
     /// Returns the addresses through which the host joined, and the catalog replicas learned since.
     pub fn addresses(&self) -> Vec<SocketAddr> {
-        let mut texts = self.address_texts();
+        let mut texts = self.unresolved_addresses();
         let replicas = read_lines(&root_of(&self.dir).join(CATALOG_FILE)).unwrap_or_default();
         texts.extend(Vec::from_iter(
             replicas
@@ -151,7 +151,7 @@ impl JoinedHost {
     /// release, the first call blocks while it queries the known processes.
     pub fn replicas(&self) -> Vec<String> {
         read_lines(&root_of(&self.dir).join(CATALOG_FILE)).unwrap_or_else(|| {
-            let peers = self.peers_at(self.address_texts());
+            let peers = self.peers_at(self.unresolved_addresses());
             let replicas = replicas_of(&peers);
             // Save an empty list only if every address answered, because a replica may be down.
             if !replicas.is_empty() || peers.iter().all(|(_, peer)| peer.is_some()) {
@@ -171,7 +171,7 @@ impl JoinedHost {
                 .collect();
         }
         let replicas = self.replicas();
-        self.address_texts()
+        self.unresolved_addresses()
             .into_iter()
             .filter(|text| !replicas.contains(text))
             .collect()
@@ -217,7 +217,7 @@ impl JoinedHost {
 
     /// Requests credentials for a process on this host. If the authority is unreachable, a worker
     /// instead gets the stored fallback credentials that all workers of its site share.
-    pub(super) async fn derive(
+    pub(super) async fn issue_to_process(
         &self,
         identity: &Peer,
         parents: &[SocketAddr],
@@ -550,7 +550,7 @@ pub fn join_host<E: From<IdentityError>>(
 /// Adds a token's addresses to the front of the account's address list.
 fn remember_token(host: &JoinedHost, token: &Token) -> Result<(), IdentityError> {
     // `token.replicas` says how many of the token's first addresses are catalog replicas.
-    let replicas = match token.replicas {
+    let replicas = match token.replica_count {
         // The token marks no address as a catalog replica, so probe the addresses.
         0 if host.route().is_none() => replicas_of(&host.peers_at(token.addresses.clone())),
         count => token.addresses[..count].to_vec(),

@@ -50,7 +50,7 @@ pub fn keep_renewed(credentials: Credentials) -> BoxFuture<'static, ()> {
         }
         // Give the process the workers' shared credentials now. The first renewal is slow if the
         // authority is down, and workers should not have to wait for it.
-        host.iter().for_each(|host| host.publish(&credentials));
+        host.iter().for_each(|host| host.share_with(&credentials));
         loop {
             let need = most_urgent_need(&credentials, host.as_ref());
             if credentials.is_due_for(need) {
@@ -61,7 +61,7 @@ pub fn keep_renewed(credentials: Credentials) -> BoxFuture<'static, ()> {
                     .flatten()
                     .or(host);
             }
-            host.iter().for_each(|host| host.publish(&credentials));
+            host.iter().for_each(|host| host.share_with(&credentials));
             tokio::select! {
                 () = next_tick() => {}
                 () = sleep(CHECK_INTERVAL), if need != Need::Nothing => {}
@@ -147,7 +147,7 @@ pub(super) async fn renew_or_replace(
             renewed => return renewed,
         }
     }
-    credentials.adopt(&host.derive(credentials.peer(), parents).await?)
+    credentials.adopt(&host.issue_to_process(credentials.peer(), parents).await?)
 }
 
 /// The credentials of a joined host, which a process on that host renews along with its own.
@@ -192,7 +192,7 @@ impl HostCredentials {
     }
 
     /// Passes the host's earliest expiry and the shared worker credentials on to `process`.
-    fn publish(&self, process: &Credentials) {
+    fn share_with(&self, process: &Credentials) {
         process.set_host_expiry(self.all().map(Credentials::expires_ms).min());
         if process.peer().role != Role::Worker {
             process.set_shared(
@@ -231,12 +231,14 @@ fn most_urgent_need(process: &Credentials, host: Option<&HostCredentials>) -> Ne
 
 async fn renew_all(
     process: &Credentials,
-    upkeep: Option<&mut HostCredentials>,
+    host_credentials: Option<&mut HostCredentials>,
 ) -> Result<(), IdentityError> {
     let parents = process.parents();
     let own_result = renew_or_replace(
         process,
-        upkeep.as_ref().map(|upkeep| &upkeep.host),
+        host_credentials
+            .as_ref()
+            .map(|host_credentials| &host_credentials.host),
         &parents,
     )
     .await;
@@ -249,7 +251,8 @@ async fn renew_all(
         commands,
         shared_workers: shared,
         ..
-    }) = upkeep.filter(|upkeep| upkeep.renews_host && !is_unreachable)
+    }) =
+        host_credentials.filter(|host_credentials| host_credentials.renews_host && !is_unreachable)
     else {
         return own_result;
     };

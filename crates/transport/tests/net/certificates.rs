@@ -51,7 +51,7 @@ struct TestFederation {
 impl TestFederation {
     fn new() -> TestFederation {
         let dir = TempDir::new().unwrap();
-        let authority = open(dir.path());
+        let authority = open_authority(dir.path());
         let credentials = authority.issue(&peer(Role::Master, "home", "m")).unwrap();
         let master = listen(LOOPBACK, &credentials, &ROLES).unwrap();
         TestFederation {
@@ -104,7 +104,7 @@ impl TestFederation {
     }
 }
 
-fn open(dir: &Path) -> Authority {
+fn open_authority(dir: &Path) -> Authority {
     Authority::open_or_create(&dir.join("keys")).unwrap()
 }
 
@@ -276,7 +276,7 @@ async fn old_certificates_work_until_the_rotation_finishes() {
     );
     assert_eq!(foreman.renewal_need(), Need::Nothing);
     renew(&foreman, &[federation.address()]).await.unwrap();
-    let authority = open(federation.dir.path());
+    let authority = open_authority(federation.dir.path());
     let count_old_certificates = |authority: &Authority| {
         let members = authority.members().unwrap();
         members
@@ -314,7 +314,7 @@ async fn member_that_lost_its_renewal_reply_survives_a_rotation() {
     // Simulate a lost reply by renewing a copy, so that `foreman` keeps its old certificate.
     let copy = Credentials::from_pem(&foreman.to_pem()).unwrap();
     renew(&copy, &[federation.address()]).await.unwrap();
-    let authority = open(federation.dir.path());
+    let authority = open_authority(federation.dir.path());
     assert!(!authority.members().unwrap()[0].predates_rotation);
     authority.finish_rotation().unwrap();
 
@@ -422,7 +422,7 @@ async fn rotation_notice_is_accepted_only_from_the_same_federation() {
     other.authority.rotate().unwrap();
 
     push_trust_list(
-        &open(other.dir.path()).issue(&user).unwrap(),
+        &open_authority(other.dir.path()).issue(&user).unwrap(),
         listener.local_address(),
     )
     .await;
@@ -430,7 +430,7 @@ async fn rotation_notice_is_accepted_only_from_the_same_federation() {
 
     federation.authority.rotate().unwrap();
     let recipient = push_trust_list(
-        &open(federation.dir.path()).issue(&user).unwrap(),
+        &open_authority(federation.dir.path()).issue(&user).unwrap(),
         listener.local_address(),
     )
     .await;
@@ -466,7 +466,7 @@ async fn a_backup_has_the_key_the_members_and_the_revocations() {
     let summary = restore(&text, dir.path()).unwrap();
 
     assert_eq!((summary.members, summary.revocations), (2, 1));
-    let credentials = open(dir.path())
+    let credentials = open_authority(dir.path())
         .issue(&peer(Role::Master, "home", "m"))
         .unwrap();
     let master = listen(LOOPBACK, &credentials, &ROLES).unwrap();

@@ -17,7 +17,7 @@ pub(super) struct Case {
     /// The close reason that the hostile peer must see.
     pub(super) reason: CloseReason,
     /// Text that the listener's log line must contain.
-    pub(super) line: &'static str,
+    pub(super) expected_log: &'static str,
 }
 
 impl Case {
@@ -25,14 +25,14 @@ impl Case {
         description: &'static str,
         certificate: Option<CertificateAndKey>,
         reason: CloseReason,
-        line: &'static str,
+        expected_log: &'static str,
     ) -> Case {
         Case {
             description,
             certificate,
             protocols: vec![b"muster/1".to_vec()],
             reason,
-            line,
+            expected_log,
         }
     }
 }
@@ -117,18 +117,18 @@ fn bad_names(world: &World) -> Vec<Case> {
         CloseReason::Closed(CloseCode::Alien),
         CloseReason::Closed(CloseCode::WrongRole),
     );
-    let named = |rest: &[&str]| rest.iter().map(|rest| world.uri(rest)).collect::<Vec<_>>();
+    let uris_of = |rest: &[&str]| rest.iter().map(|rest| world.uri(rest)).collect::<Vec<_>>();
     let foreign_uri = vec!["muster://0123456789abcdef/cern/worker/w1".to_owned()];
     [
         (
             "the wrong role",
-            named(&["cern/master/w1"]),
+            uris_of(&["cern/master/w1"]),
             &wrong_role_reason,
             "cern/master/w1 may not connect here",
         ),
         (
             "two URIs",
-            named(&["cern/worker/w1", "cern/worker/w2"]),
+            uris_of(&["cern/worker/w1", "cern/worker/w2"]),
             &alien_reason,
             "2 URIs where one is allowed",
         ),
@@ -141,20 +141,20 @@ fn bad_names(world: &World) -> Vec<Case> {
         ),
         (
             "an unknown role",
-            named(&["cern/chief/w1"]),
+            uris_of(&["cern/chief/w1"]),
             &alien_reason,
             "has an unknown role",
         ),
         (
             "a name that climbs",
-            named(&["../worker/w1"]),
+            uris_of(&["../worker/w1"]),
             &alien_reason,
             "invalid site or name",
         ),
     ]
-    .map(|(description, uris, reason, line)| {
+    .map(|(description, uris, reason, expected_log)| {
         let certificate = world.forge(|params| params.subject_alt_names = subject_alt_names(&uris));
-        Case::new(description, Some(certificate), reason.clone(), line)
+        Case::new(description, Some(certificate), reason.clone(), expected_log)
     })
     .into()
 }

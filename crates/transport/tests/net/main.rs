@@ -110,7 +110,11 @@ async fn hostile_peers_are_refused_and_logged_once() {
         let reason = dial_with_case(listener.local_address(), &world, &case).await;
         assert_eq!(reason, case.reason, "{}", case.description);
         let line = log.next().await;
-        assert!(line.contains(case.line), "{}: {line}", case.description);
+        assert!(
+            line.contains(case.expected_log),
+            "{}: {line}",
+            case.description
+        );
         assert!(
             line.contains("WARN") && line.contains("peer=127.0.0.1 ") && line.contains("reason="),
             "{line}"

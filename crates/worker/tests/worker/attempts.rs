@@ -17,7 +17,7 @@ use muster_proto::{Digest, Epoch, RelPath, Resources, TaskId, TemplateId};
 use muster_worker::{RunId, RunnerEvent};
 
 use crate::harness::{
-    Harness, KILLED, MASTER, TaskAttempt, attempt_no, digest, first, ran, summarize_reports,
+    Harness, KILLED, MASTER, TaskAttempt, attempt_no, digest, first, success, summarize_reports,
     template,
 };
 
@@ -171,7 +171,7 @@ fn stop_reports_a_running_attempts_result_and_evicts_a_waiting_attempt() {
         (ran_before.len(), lost),
         (0, vec![(first(2), Loss::Evicted)])
     );
-    harness.end_run(RunId(1), ran(Vec::new()));
+    harness.end_run(RunId(1), success(Vec::new()));
     harness.tick();
     let (reported, _) = summarize_reports(&harness.take_frames(link));
     assert_eq!(reported, [(first(1), Ok(()))]);
@@ -444,7 +444,7 @@ fn an_attempt_fails_if_the_names_of_its_outputs_do_not_fit_a_frame() {
             OutputLocation::Master,
         )
     };
-    harness.end_run(RunId(1), ran((0..4_000).map(output).collect()));
+    harness.end_run(RunId(1), success((0..4_000).map(output).collect()));
     assert_eq!(
         summarize_reports(&harness.take_frames(link)).0,
         [(first(1), Err(Failure::TooMuchOutput))]
@@ -465,7 +465,7 @@ fn a_report_is_delayed_only_while_there_is_other_work() {
     harness.assign(link, &template(1, &[]), &[first(1), first(2)]);
     let started = harness.take_started();
     let ended = |n: usize| {
-        let end = Some(ran(Vec::new()));
+        let end = Some(success(Vec::new()));
         Input::Local(RunnerEvent::Ended {
             run: started[n].0,
             end,

@@ -251,7 +251,7 @@ impl Harness {
     }
 
     pub fn succeed(&mut self, run: RunId) {
-        self.end_run(run, ran(Vec::new()));
+        self.end_run(run, success(Vec::new()));
     }
 }
 
@@ -259,12 +259,12 @@ impl Harness {
 pub const KILLED: AttemptEnd = AttemptEnd::Lost(Loss::WorkerFault);
 
 /// Returns a successful result with a run time of one second.
-pub fn ran(outputs: Vec<ReturnedFile>) -> AttemptEnd {
-    ran_for(Span::secs(1), outputs)
+pub fn success(outputs: Vec<ReturnedFile>) -> AttemptEnd {
+    success_after(Span::secs(1), outputs)
 }
 
 /// Returns a successful result with the run time `wall`.
-pub fn ran_for(wall: Span, outputs: Vec<ReturnedFile>) -> AttemptEnd {
+pub fn success_after(wall: Span, outputs: Vec<ReturnedFile>) -> AttemptEnd {
     let mut ran = RunResult::without_run(String::new(), Ok(()));
     ran.measured.wall = wall;
     ran.outputs = outputs;

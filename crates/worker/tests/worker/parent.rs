@@ -12,7 +12,9 @@ use muster_proto::wire::{CloseCode, Frame, Offer};
 use muster_proto::{AttemptId, RelPath, Resources, TaskKey};
 use muster_worker::RunId;
 
-use crate::harness::{Harness, KILLED, MASTER, digest, first, ran, summarize_reports, template};
+use crate::harness::{
+    Harness, KILLED, MASTER, digest, first, success, summarize_reports, template,
+};
 
 /// Returns the attempts listed in the inventory frames.
 fn inventory_attempts(frames: &[Frame]) -> Vec<AttemptId> {
@@ -71,7 +73,7 @@ fn a_result_is_sent_on_every_new_link_until_it_is_acknowledged() {
         },
         OutputLocation::Master,
     );
-    harness.end_run(RunId(1), ran(vec![output]));
+    harness.end_run(RunId(1), success(vec![output]));
     assert_eq!(
         summarize_reports(&harness.take_frames(link)).0,
         [(first(1), Ok(()))]

@@ -11,7 +11,7 @@ use muster_proto::{LinkId, Span};
 use muster_worker::RunId;
 
 use crate::harness::{
-    Harness, KILLED, StartedRun, digest, first, ran_for, summarize_reports, template,
+    Harness, KILLED, StartedRun, digest, first, success_after, summarize_reports, template,
 };
 
 /// Creates a four-core worker that has finished task 1 in 1 ms, and assigns it `tasks` one-core
@@ -23,7 +23,7 @@ fn worker_with_short_runs(tasks: u64) -> (Harness, LinkId, Vec<StartedRun>) {
     let (mut harness, link) = Harness::linked();
     harness.assign(link, &template(4, &[]), &[first(1)]);
     let (run, _) = harness.take_started()[0];
-    harness.end_run(run, ran_for(Span::millis(1), Vec::new()));
+    harness.end_run(run, success_after(Span::millis(1), Vec::new()));
     let attempts: Vec<_> = (2..2 + tasks).map(first).collect();
     harness.assign(link, &template(1, &[]), &attempts);
     let runs = harness.take_started_or_queued();
@@ -61,15 +61,15 @@ fn short_runs_are_queued_evenly_in_all_slots() {
 #[test]
 fn the_first_queued_run_takes_the_slot_of_a_run_that_ends() {
     let (mut harness, link, _) = worker_with_short_runs(6);
-    harness.end_run(RunId(2), ran_for(Span::millis(1), Vec::new()));
+    harness.end_run(RunId(2), success_after(Span::millis(1), Vec::new()));
     assert_eq!(
         harness.take_started_or_queued(),
         [],
         "a queued run needs no second start command"
     );
-    harness.end_run(RunId(6), ran_for(Span::millis(1), Vec::new()));
+    harness.end_run(RunId(6), success_after(Span::millis(1), Vec::new()));
     for run in [3, 4, 5, 7] {
-        harness.end_run(RunId(run), ran_for(Span::millis(1), Vec::new()));
+        harness.end_run(RunId(run), success_after(Span::millis(1), Vec::new()));
     }
     assert_eq!(summarize_reports(&harness.take_frames(link)).0.len(), 7);
 }
@@ -78,7 +78,7 @@ fn the_first_queued_run_takes_the_slot_of_a_run_that_ends() {
 fn tasks_with_fast_abort_or_different_resources_are_not_queued() {
     let (mut harness, link) = Harness::linked();
     harness.assign(link, &template(4, &[]), &[first(1)]);
-    harness.end_run(RunId(1), ran_for(Span::millis(1), Vec::new()));
+    harness.end_run(RunId(1), success_after(Span::millis(1), Vec::new()));
     let mut fast_abort_template = template(2, &[]);
     fast_abort_template.policy.fast_abort_percent = Some(300);
     harness.assign(link, &fast_abort_template, &[first(2), first(3), first(4)]);
@@ -96,7 +96,7 @@ fn a_run_that_is_queued_for_long_is_recalled_and_starts_elsewhere() {
     let (mut harness, link, _) = worker_with_short_runs(5);
     // A run may stay queued for 20 ms.
     harness.now = harness.now + Span::millis(21);
-    harness.end_run(RunId(3), ran_for(Span::millis(22), Vec::new()));
+    harness.end_run(RunId(3), success_after(Span::millis(22), Vec::new()));
     assert_eq!(harness.recalled, [RunId(6)]);
     harness.end_run(RunId(6), None);
     let restarted = harness.take_started_or_queued();
@@ -111,17 +111,17 @@ fn a_run_that_is_queued_for_long_is_recalled_and_starts_elsewhere() {
 #[test]
 fn a_free_slot_takes_the_last_queued_run() {
     let (mut harness, _, _) = worker_with_short_runs(6);
-    harness.end_run(RunId(4), ran_for(Span::millis(1), Vec::new()));
+    harness.end_run(RunId(4), success_after(Span::millis(1), Vec::new()));
     assert_eq!(harness.recalled, [RunId(7)]);
-    harness.end_run(RunId(5), ran_for(Span::millis(1), Vec::new()));
+    harness.end_run(RunId(5), success_after(Span::millis(1), Vec::new()));
     assert_eq!(
         harness.recalled,
         [RunId(7), RunId(6)],
         "each is recalled once"
     );
     // The recall comes too late: run 7 has started, and ends normally.
-    harness.end_run(RunId(3), ran_for(Span::millis(1), Vec::new()));
-    harness.end_run(RunId(7), ran_for(Span::millis(1), Vec::new()));
+    harness.end_run(RunId(3), success_after(Span::millis(1), Vec::new()));
+    harness.end_run(RunId(7), success_after(Span::millis(1), Vec::new()));
     harness.end_run(RunId(6), None);
     assert_eq!(harness.take_started_or_queued().len(), 1);
 }
@@ -129,7 +129,7 @@ fn a_free_slot_takes_the_last_queued_run() {
 #[test]
 fn nothing_is_queued_behind_a_recalled_run() {
     let (mut harness, link, _) = worker_with_short_runs(5);
-    harness.end_run(RunId(4), ran_for(Span::millis(1), Vec::new()));
+    harness.end_run(RunId(4), success_after(Span::millis(1), Vec::new()));
     assert_eq!(harness.recalled, [RunId(6)]);
     let tasks: Vec<_> = (7..=14).map(first).collect();
     harness.assign(link, &template(1, &[]), &tasks);
@@ -153,8 +153,8 @@ fn a_cancelled_run_leaves_its_queue_and_the_others_keep_their_order() {
     harness.cancel(link, &[first(6)]);
     assert_eq!(harness.killed, [RunId(6)]);
     harness.end_run(RunId(6), KILLED);
-    harness.end_run(RunId(2), ran_for(Span::millis(1), Vec::new()));
-    harness.end_run(RunId(10), ran_for(Span::millis(1), Vec::new()));
+    harness.end_run(RunId(2), success_after(Span::millis(1), Vec::new()));
+    harness.end_run(RunId(10), success_after(Span::millis(1), Vec::new()));
     let (ran, lost) = summarize_reports(&harness.take_frames(link));
     assert!(ran.iter().any(|(tried, _)| *tried == first(10)));
     assert_eq!(lost, []);

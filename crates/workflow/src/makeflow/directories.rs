@@ -17,7 +17,7 @@ pub fn directories_above(name: &str) -> impl DoubleEndedIterator<Item = &str> {
 
 /// Returns the outermost ancestor directory of `output` that `command` appears to create.
 /// Recognises `mkdir DIR` without `-p`, and `cp`, `mv` or `ln` with the target `DIR`.
-pub fn made_directory<'a>(command: &str, output: &'a str) -> Option<&'a str> {
+pub fn created_directory<'a>(command: &str, output: &'a str) -> Option<&'a str> {
     let creates = |directory: &str, simple_command: &str| {
         let words = simple_command
             .split_whitespace()
@@ -69,7 +69,7 @@ mod tests {
             ("mv *.txt out", "out/a.txt", None),
             ("solve --outdir out", "out/a", None),
         ] {
-            assert_eq!(made_directory(command, output), expected, "{command}");
+            assert_eq!(created_directory(command, output), expected, "{command}");
         }
     }
 }

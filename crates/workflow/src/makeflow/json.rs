@@ -66,11 +66,11 @@ pub fn from_json(value: &Value) -> Result<Makeflow, InvalidWorkflow> {
     // Consecutive rules of a category share one environment if they set the same variables. For
     // each category, this map holds the variables that its last rule set, and the full environment
     // that was built for that rule.
-    let mut cache = BTreeMap::new();
+    let mut last_seen = BTreeMap::new();
     for (number, value) in rules.iter().enumerate() {
         let path = format!("rules[{number}]");
         let (category, variables) = parse_rule(&path, value, &default_category, &mut makeflow)?;
-        if cache
+        if last_seen
             .get(&category)
             .is_none_or(|(known, _)| *known != variables)
         {
@@ -89,10 +89,10 @@ pub fn from_json(value: &Value) -> Result<Makeflow, InvalidWorkflow> {
             budget
                 .charge(bytes.sum())
                 .map_err(|problem| invalid(&path, problem.message))?;
-            cache.insert(Arc::clone(&category), (variables, Arc::from_iter(entries)));
+            last_seen.insert(Arc::clone(&category), (variables, Arc::from_iter(entries)));
         }
         if let Some(rule) = makeflow.rules.last_mut() {
-            rule.environment = Arc::clone(&cache[&category].1);
+            rule.environment = Arc::clone(&last_seen[&category].1);
         }
     }
     Ok(makeflow)

@@ -109,20 +109,20 @@ impl Evaluator<'_> {
             if let Some((_, Expression::Object(definitions))) = definitions {
                 let overrides = self.variables.clone();
                 for (name, value) in definitions {
-                    if let Value::String(name) = self.value(name)?
+                    if let Value::String(name) = self.eval(name)?
                         && !overrides.contains_key(&name)
                     {
-                        let value = self.value(value)?;
+                        let value = self.eval(value)?;
                         self.variables.insert(name, value);
                     }
                 }
             }
         }
-        self.value(&expression)
+        self.eval(&expression)
     }
 
     /// Evaluates an expression and enforces the limits. All evaluation goes through this function.
-    fn value(&mut self, expression: &Expression) -> Result<Value, SyntaxError> {
+    fn eval(&mut self, expression: &Expression) -> Result<Value, SyntaxError> {
         self.usage.steps += 1;
         self.usage.recursion += 1;
         self.check(JX_STEPS, self.usage.steps)?;
@@ -145,19 +145,19 @@ impl Evaluator<'_> {
             Expression::Object(fields) => self.object(fields),
             Expression::List(items) => self.list(items),
             Expression::Unary(offset, operator, operand) => {
-                let operand = self.value(operand)?;
+                let operand = self.eval(operand)?;
                 self.charge_result(*offset, operators::unary(operator, &operand))
             }
             Expression::Chain(first, operations) => self.evaluate_chain(first, operations),
             Expression::Index(offset, parts) => {
-                let (container, index) = (self.value(&parts.0)?, self.value(&parts.1)?);
+                let (container, index) = (self.eval(&parts.0)?, self.eval(&parts.1)?);
                 operators::index(&container, &index).map_err(|message| self.error(*offset, message))
             }
             Expression::Slice(offset, container, ends) => {
-                let container = self.value(container)?;
+                let container = self.eval(container)?;
                 let mut bounds = [None, None];
                 for (bound, end) in bounds.iter_mut().zip(ends.iter()) {
-                    *bound = end.as_ref().map(|end| self.value(end)).transpose()?;
+                    *bound = end.as_ref().map(|end| self.eval(end)).transpose()?;
                 }
                 self.charge_result(*offset, operators::slice(&container, &bounds))
             }
@@ -171,7 +171,7 @@ impl Evaluator<'_> {
         operations: &[Operation],
     ) -> Result<Value, SyntaxError> {
         let held_before = self.usage.held_bytes;
-        let mut left = self.value(first)?;
+        let mut left = self.eval(first)?;
         for Operation {
             at: offset,
             operator,
@@ -182,7 +182,7 @@ impl Evaluator<'_> {
             if let ("and", Value::Bool(false)) | ("or", Value::Bool(true)) = (*operator, &left) {
                 break;
             }
-            let right = self.value(right)?;
+            let right = self.eval(right)?;
             self.usage.charge_copy(left.bytes().min(right.bytes()));
             left = self.charge_result(
                 *offset,
@@ -196,7 +196,7 @@ impl Evaluator<'_> {
     fn object(&mut self, fields: &[(Expression, Expression)]) -> Result<Value, SyntaxError> {
         let mut object = BTreeMap::new();
         for (name, value) in fields {
-            let name = self.value(name)?;
+            let name = self.eval(name)?;
             let name = if let Value::String(name) = name {
                 name
             } else {
@@ -207,7 +207,7 @@ impl Evaluator<'_> {
                 text.into()
             };
             // For duplicate keys the first wins, as in Makeflow.
-            let value = self.value(value)?;
+            let value = self.eval(value)?;
             object.entry(name).or_insert(value);
         }
         self.charge_result(self.at, Ok(Value::object(object)))
@@ -218,7 +218,7 @@ impl Evaluator<'_> {
         for item in items {
             if let Some(first) = item.loops.first() {
                 self.at = first.at;
-                let min_size = estimate::least_size(item, &self.variables);
+                let min_size = estimate::min_size(item, &self.variables);
                 self.check(JX_ITEMS, min_size.items)?;
                 self.check(JX_BYTES, min_size.bytes)?;
             }
@@ -234,37 +234,37 @@ impl Evaluator<'_> {
         loops: &[parse::Loop],
         list: &mut Vec<Value>,
     ) -> Result<u64, SyntaxError> {
-        let Some((first, rest)) = loops.split_first() else {
+        let Some((outer_loop, inner_loops)) = loops.split_first() else {
             self.check(JX_ITEMS, list.len() as u64 + 1)?;
-            list.push(self.value(item)?);
+            list.push(self.eval(item)?);
             return Ok(list.last().map_or(0, Value::bytes));
         };
         let held_before = self.usage.held_bytes;
-        let Value::Array(elements) = self.value(&first.list)? else {
-            return Err(self.error(first.at, "expected a list after `in`"));
+        let Value::Array(elements) = self.eval(&outer_loop.list)? else {
+            return Err(self.error(outer_loop.at, "expected a list after `in`"));
         };
         self.usage.recursion += 1;
-        let shadowed = self.bind(&first.name, None);
-        let mut added = 0;
+        let shadowed = self.bind(&outer_loop.name, None);
+        let mut added_bytes = 0;
         for element in elements.iter() {
-            self.bind(&first.name, Some(element.clone()));
-            if self.is_condition_met(first.condition.as_ref())? {
-                added += self.add_items(item, rest, list)?;
-                self.check(JX_BYTES, added)?;
+            self.bind(&outer_loop.name, Some(element.clone()));
+            if self.is_condition_met(outer_loop.condition.as_ref())? {
+                added_bytes += self.add_items(item, inner_loops, list)?;
+                self.check(JX_BYTES, added_bytes)?;
             }
         }
-        self.bind(&first.name, shadowed);
+        self.bind(&outer_loop.name, shadowed);
         self.usage.recursion -= 1;
         // The list that the loop iterated over is temporary, so only the added items still count.
-        self.usage.held_bytes = self.usage.held_bytes.min(held_before + added);
-        Ok(added)
+        self.usage.held_bytes = self.usage.held_bytes.min(held_before + added_bytes);
+        Ok(added_bytes)
     }
 
     /// Evaluates a loop's condition. A missing condition counts as true.
     fn is_condition_met(&mut self, condition: Option<&Expression>) -> Result<bool, SyntaxError> {
         let held_before = self.usage.held_bytes;
         let value = condition
-            .map(|condition| self.value(condition))
+            .map(|condition| self.eval(condition))
             .transpose()?;
         self.usage.held_bytes = held_before;
         Ok(matches!(value, None | Some(Value::Bool(true))))

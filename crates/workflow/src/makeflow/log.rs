@@ -45,7 +45,7 @@ pub struct Logged {
     /// The last success of each rule, by its fingerprint.
     pub done: BTreeMap<u64, Success>,
     /// For each output, the number of the log line at which its rule last started.
-    pub begun: BTreeMap<u64, u64>,
+    pub start_lines: BTreeMap<u64, u64>,
     /// The files that each rule created, by output.
     pub owned: BTreeMap<u64, Owned>,
     /// The entries that the original Makeflow or an earlier Muster release wrote after the last `#
@@ -59,7 +59,7 @@ pub struct Logged {
     /// fingerprint.
     pub site_tasks: BTreeMap<u64, RuleAtSite>,
     /// The fingerprints of rules that have succeeded after their last `# TASK` line.
-    pub finished: BTreeSet<u64>,
+    pub finished_tasks: BTreeSet<u64>,
     /// Files that were removed because no rule needed them any more.
     pub removed: BTreeSet<u64>,
 }
@@ -116,7 +116,7 @@ pub struct RuleStamp {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Owned {
     /// How many ancestor directories of the output the rule also created.
-    pub levels: usize,
+    pub parent_dir_count: usize,
     /// If true, the rule created only `names`. If false, it created everything except `names`.
     pub owns_only_names: bool,
     /// Whether the output is a file or symbolic link. A directory that replaces it is not owned.
@@ -159,7 +159,7 @@ impl Owned {
     /// Returns the entry for a rule that created only these paths.
     pub fn only(levels: usize, names: BTreeSet<u64>) -> Owned {
         Owned {
-            levels,
+            parent_dir_count: levels,
             owns_only_names: true,
             is_file: false,
             names,
@@ -175,7 +175,7 @@ impl Owned {
     }
 
     /// Returns whether the rule created `path`.
-    pub fn has(&self, path: &str) -> bool {
+    pub fn owns(&self, path: &str) -> bool {
         self.names.contains(&name_hash(path)) == self.owns_only_names
     }
 
@@ -191,7 +191,7 @@ impl Owned {
         format!(
             "# OWN {:x} {:x} {kind}{}\n",
             name_hash(output),
-            self.levels,
+            self.parent_dir_count,
             format_hex(self.names.iter().copied())
         )
     }
@@ -349,7 +349,7 @@ impl Reader {
             }
             ["#", "BEGIN", ref names @ ..] => {
                 for name in parse_hex(names)? {
-                    logged.begun.insert(name, self.line);
+                    logged.start_lines.insert(name, self.line);
                     logged.owned.insert(name, Owned::default());
                     logged.removed.remove(&name);
                 }
@@ -360,7 +360,7 @@ impl Reader {
                     parse_hex(names)?.into_iter().collect(),
                 );
                 let owned = Owned {
-                    levels: name_and_levels[1].try_into().ok()?,
+                    parent_dir_count: name_and_levels[1].try_into().ok()?,
                     owns_only_names: kind != "except",
                     is_file: kind == "file",
                     names,
@@ -372,7 +372,7 @@ impl Reader {
                 logged
                     .done
                     .insert(fingerprint, logged.inherited.complete.remove(&rule)?);
-                logged.finished.insert(fingerprint);
+                logged.finished_tasks.insert(fingerprint);
                 logged.site_tasks.remove(&fingerprint);
             }
             ["#", "STAMP", fingerprint, ref hashes @ .., read_us] => {
@@ -420,7 +420,7 @@ impl Reader {
                 .insert(fingerprint, RuleAtSite { task, is_checked });
             self.unchecked.push(fingerprint);
         } else {
-            self.logged.finished.remove(&fingerprint);
+            self.logged.finished_tasks.remove(&fingerprint);
             self.logged.tasks.insert(fingerprint, task);
         }
     }
@@ -459,7 +459,7 @@ impl Reader {
         );
         match state {
             "1" => {
-                logged.begun.insert(name, self.line);
+                logged.start_lines.insert(name, self.line);
                 logged.inherited.files.insert(name, None);
             }
             "2" => drop(logged.inherited.files.insert(name, Some(success))),

@@ -26,7 +26,7 @@ pub fn parse(
         offset: 0,
         start_line: 0,
         end_line: 0,
-        process,
+        lookup_env: process,
         variables: BTreeMap::new(),
         budget: ExpansionBudget::default(),
         exported: BTreeSet::new(),
@@ -73,7 +73,7 @@ struct Parser<'a> {
     /// The number of the physical line on which the current logical line ends.
     end_line: u32,
     /// Looks up a variable in the process's environment.
-    process: &'a dyn Fn(&str) -> Option<String>,
+    lookup_env: &'a dyn Fn(&str) -> Option<String>,
     variables: BTreeMap<String, String>,
     budget: ExpansionBudget,
     /// Names of the variables that are exported to the rules' commands.
@@ -128,7 +128,7 @@ impl<'a> Parser<'a> {
         Scope {
             rule,
             workflow: &self.variables,
-            process: self.process,
+            process: self.lookup_env,
             budget: &self.budget,
         }
     }
@@ -196,7 +196,10 @@ impl<'a> Parser<'a> {
         let name = assignment.name;
         let added = assignment.value.expand(self.scope(None))?;
         // Move the old value instead of copying it, so that a million `+=` take linear time.
-        let old_value = self.variables.remove(name).or_else(|| (self.process)(name));
+        let old_value = self
+            .variables
+            .remove(name)
+            .or_else(|| (self.lookup_env)(name));
         let value = self.combine(assignment, old_value.unwrap_or_default(), &added)?;
         if name == "CATEGORY" {
             self.category = unquoted(&value).into();
@@ -464,7 +467,7 @@ impl<'a> Parser<'a> {
                 .get(name)
                 .or_else(|| self.variables.get(name));
             let value = value.map(|value| unquoted(value).to_owned());
-            let value = value.or_else(|| (self.process)(name));
+            let value = value.or_else(|| (self.lookup_env)(name));
             let length = value.as_ref().map_or(0, String::len);
             self.budget
                 .charge(length)

@@ -35,7 +35,7 @@ pub struct Schedule {
     first_unfinished: usize,
     collection: Collection,
     /// How many rules still need each file, or `None` for files that are kept.
-    uses: Vec<Option<u32>>,
+    remaining_uses: Vec<Option<u32>>,
     /// The files that no rule needs any more, and that have not been deleted yet.
     unneeded: Vec<u32>,
     /// The bytes available to rules that start early, if storage is limited.
@@ -90,7 +90,7 @@ impl Schedule {
             ready: BTreeSet::new(),
             first_unfinished: 0,
             collection,
-            uses: uses_of_files(makeflow, graph),
+            remaining_uses: uses_of_files(makeflow, graph),
             unneeded: Vec::new(),
             spare_bytes: None,
             output_bytes: Vec::new(),
@@ -200,7 +200,7 @@ impl Schedule {
     /// Records that a rule has failed permanently. Rules that need its outputs do not run.
     pub fn fail(&mut self, rule: u32) {
         self.set_state(rule, State::Failed);
-        self.advance();
+        self.advance_first_unfinished();
     }
 
     /// Records that a rule has succeeded. Returns the files to delete now.
@@ -216,22 +216,23 @@ impl Schedule {
 
     fn complete(&mut self, makeflow: &Makeflow, graph: &Graph, rule: u32) {
         self.set_state(rule, State::Complete);
-        for follower in &graph.successors[rule as usize] {
-            let missing = &mut self.unmet_dependencies[*follower as usize];
+        for successor in &graph.successors[rule as usize] {
+            let missing = &mut self.unmet_dependencies[*successor as usize];
             *missing -= 1;
-            if *missing == 0 && self.states[*follower as usize] == State::Waiting {
-                self.ready.insert(self.positions[*follower as usize]);
+            if *missing == 0 && self.states[*successor as usize] == State::Waiting {
+                self.ready.insert(self.positions[*successor as usize]);
             }
         }
         for input in &makeflow.rules[rule as usize].inputs {
-            if release(&mut self.uses, input.file) && self.collection != Collection::None {
+            if release(&mut self.remaining_uses, input.file) && self.collection != Collection::None
+            {
                 self.unneeded.push(input.file);
             }
         }
-        self.advance();
+        self.advance_first_unfinished();
     }
 
-    fn advance(&mut self) {
+    fn advance_first_unfinished(&mut self) {
         let has_ended =
             |rule: &u32| matches!(self.states[*rule as usize], State::Complete | State::Failed);
         while self.order.get(self.first_unfinished).is_some_and(has_ended) {
@@ -257,7 +258,7 @@ impl Schedule {
 
     /// Returns whether a file may be garbage-collected once its consumers are complete.
     pub fn is_collectable(&self, file: u32) -> bool {
-        self.uses[file as usize].is_some()
+        self.remaining_uses[file as usize].is_some()
     }
 
     /// Marks a waiting rule as complete without running it.

@@ -93,7 +93,7 @@ pub fn up_to_date(
         let start_line = rule
             .outputs
             .iter()
-            .filter_map(|output| logged.begun.get(&name_hash(makeflow.name(output))));
+            .filter_map(|output| logged.start_lines.get(&name_hash(makeflow.name(output))));
         let start_line = start_line.copied().max();
         started_at_line[number as usize] = start_line.unwrap_or(if success.stamp.is_some() {
             0
@@ -129,7 +129,7 @@ pub fn up_to_date(
     for number in order.into_iter().rev().map(|number| number as usize) {
         let is_needed = graph.successors[number]
             .iter()
-            .any(|follower| statuses[*follower as usize] != RuleStatus::UpToDate);
+            .any(|successor| statuses[*successor as usize] != RuleStatus::UpToDate);
         let mut outputs = makeflow.rules[number].outputs.iter();
         if statuses[number] == RuleStatus::UpToDate
             && is_needed
@@ -344,7 +344,7 @@ pub fn stamp_of_outputs(
             for (_, state) in files
                 .entries(name)
                 .into_iter()
-                .filter(|(path, _)| owned.has(path))
+                .filter(|(path, _)| owned.owns(path))
             {
                 add_state(&mut hashes, Some(state));
             }

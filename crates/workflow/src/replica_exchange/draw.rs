@@ -12,7 +12,7 @@ pub enum Purpose {
 }
 
 /// Returns 64 random bits.
-pub fn word(seed: u64, purpose: Purpose) -> u64 {
+pub fn random_bits(seed: u64, purpose: Purpose) -> u64 {
     let mix = |seed| Rng::new(seed).next();
     let (kind, round, index) = match purpose {
         Purpose::Task { round, replica } => (1, round, replica),
@@ -24,6 +24,6 @@ pub fn word(seed: u64, purpose: Purpose) -> u64 {
 }
 
 /// Returns a uniform number in [0, 1), using the upper 53 bits, which is the precision of an `f64`.
-pub fn unit(seed: u64, purpose: Purpose) -> f64 {
-    (word(seed, purpose) >> 11) as f64 / (1u64 << 53) as f64
+pub fn random_fraction(seed: u64, purpose: Purpose) -> f64 {
+    (random_bits(seed, purpose) >> 11) as f64 / (1u64 << 53) as f64
 }

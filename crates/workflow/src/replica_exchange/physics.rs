@@ -7,9 +7,9 @@ use super::{Statistics, SwapStats};
 /// counts the swaps between rungs `i` and `i + 1`.
 pub fn faults(temperatures: &[f64], energies: &[Statistics], pairs: &[SwapStats]) -> Vec<String> {
     let mut faults = Vec::new();
-    if energies.iter().any(|energy| energy.count() < COUNT_MIN) {
+    if energies.iter().any(|energy| energy.count() < ROUNDS_MIN) {
         faults.push(format!(
-            "fewer than {COUNT_MIN} rounds were counted: too few for a check"
+            "fewer than {ROUNDS_MIN} rounds were counted: too few for a check"
         ));
         return faults;
     }
@@ -19,7 +19,7 @@ pub fn faults(temperatures: &[f64], energies: &[Statistics], pairs: &[SwapStats]
             energies,
             cold,
             hot,
-            -FALL_ERRORS_MAX,
+            -FALL_SIGMAS_MAX,
         ));
         faults.extend(check_swap_rate(temperatures, &pairs[cold], cold));
     }
@@ -28,12 +28,12 @@ pub fn faults(temperatures: &[f64], energies: &[Statistics], pairs: &[SwapStats]
         energies,
         0,
         pairs.len(),
-        RISE_ERRORS_MIN,
+        RISE_SIGMAS_MIN,
     ));
     faults
 }
 
-/// Checks that the mean energy rises from rung `cold` to rung `hot` by more than `min_errors`
+/// Checks that the mean energy rises from rung `cold` to rung `hot` by more than `min_sigmas`
 /// standard errors. Returns a message if the check fails.
 ///
 /// A rise is expected because `dE/dT = Var(E) / T^2`, which is positive unless the system is
@@ -43,13 +43,13 @@ fn check_energy_rise(
     energies: &[Statistics],
     cold: usize,
     hot: usize,
-    min_errors: f64,
+    min_sigmas: f64,
 ) -> Option<String> {
     let rise = energies[hot].mean() - energies[cold].mean();
     let error = energies[cold]
         .standard_error()
         .hypot(energies[hot].standard_error());
-    (rise <= min_errors * error).then(|| {
+    (rise <= min_sigmas * error).then(|| {
         format!(
             "the mean energy does not rise from temperature {:.4} to {:.4}: {:.3} \
              to {:.3}, each difference accurate to {error:.3}",
@@ -78,12 +78,12 @@ fn check_swap_rate(temperatures: &[f64], pair: &SwapStats, cold: usize) -> Optio
 }
 
 /// The minimum number of rounds for a meaningful standard deviation.
-const COUNT_MIN: u32 = 10;
+const ROUNDS_MIN: u32 = 10;
 
 /// How far the mean energy may fall between neighbouring rungs, in standard errors. If the true
 /// means are equal, the chance of exceeding this is 1 in 40.
-const FALL_ERRORS_MAX: f64 = 2.0;
+const FALL_SIGMAS_MAX: f64 = 2.0;
 
 /// How far the mean energy must rise from the coldest to the hottest rung, in standard errors. If
 /// the true means are equal, the chance of reaching this is 1 in 30 000.
-const RISE_ERRORS_MIN: f64 = 4.0;
+const RISE_SIGMAS_MIN: f64 = 4.0;

@@ -329,5 +329,5 @@ fn plan(
 
 /// Returns an exponential deviate with mean 1, independent of the ensemble's own random numbers.
 fn exponential(round: u32, replica: usize) -> f64 {
-    -(1.0 - draw::unit(77, draw::Purpose::Task { round, replica })).ln()
+    -(1.0 - draw::random_fraction(77, draw::Purpose::Task { round, replica })).ln()
 }

@@ -32,7 +32,7 @@ mod load;
 mod ordinary;
 mod table;
 
-use load::FileLoad;
+use load::FileWorkload;
 
 /// A system under test.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -81,7 +81,7 @@ impl Contender {
     }
 
     /// Runs the workload once. The inputs are in `folder/work`, where the outputs must end up too.
-    fn measure(self, load: &FileLoad, folder: &Path) -> Result<Measurement> {
+    fn measure(self, load: &FileWorkload, folder: &Path) -> Result<Measurement> {
         match self {
             Self::Cp => copies::measure(load, folder, copies::Tool::Program),
             Self::Copy => copies::measure(load, folder, copies::Tool::Call),
@@ -140,7 +140,7 @@ pub fn run(options: &[&str]) -> Result<ExitCode> {
             return Ok(ExitCode::SUCCESS);
         }
     }
-    let load = FileLoad {
+    let load = FileWorkload {
         tasks,
         shared_bytes: shared_mib << 20,
         own_bytes: own_kib << 10,
@@ -160,7 +160,7 @@ pub fn run(options: &[&str]) -> Result<ExitCode> {
 }
 
 /// Runs all rounds and prints the table.
-fn compare(load: &FileLoad) -> Result<ExitCode> {
+fn compare(load: &FileWorkload) -> Result<ExitCode> {
     let mut entries = Vec::new();
     for contender in Contender::ALL {
         match contender.prepare() {
@@ -187,7 +187,7 @@ fn compare(load: &FileLoad) -> Result<ExitCode> {
 }
 
 /// Runs one round for a system. After a failure, its directory is kept for debugging.
-fn run_once(entry: &mut Entry, load: &FileLoad, round: usize) {
+fn run_once(entry: &mut Entry, load: &FileWorkload, round: usize) {
     let name = entry.contender.name();
     let folder = format!("{round}-{}", name.replace([' ', ',', ':'], "-"));
     let folder = load.scratch.join(folder);
@@ -203,7 +203,11 @@ fn run_once(entry: &mut Entry, load: &FileLoad, round: usize) {
     }
 }
 
-fn measure_and_check(contender: Contender, load: &FileLoad, folder: &Path) -> Result<Measurement> {
+fn measure_and_check(
+    contender: Contender,
+    load: &FileWorkload,
+    folder: &Path,
+) -> Result<Measurement> {
     let work = folder.join("work");
     recreate_dir(&work)?;
     load.link_inputs(&work)?;

@@ -23,7 +23,7 @@ const PACKAGES: [&str; 2] = ["coop-computing-tools", "openmpi-bin"];
 
 /// How the worker connects to the manager, which is Work Queue's word for a master.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Chain {
+pub enum Topology {
     /// Directly.
     Direct,
     /// Through one foreman.
@@ -62,7 +62,7 @@ pub fn prepare() -> Result<()> {
 
 /// Returns the throughput in tasks per second, timed from when the worker connects until `makeflow`
 /// has every result.
-pub fn measure(workload: &Workload, program: &Path, chain: Chain) -> Result<f64> {
+pub fn measure(workload: &Workload, program: &Path, topology: Topology) -> Result<f64> {
     let folder = workload.scratch.join("work-queue");
     recreate_dir(&folder)?;
     fs::write(
@@ -84,7 +84,7 @@ pub fn measure(workload: &Workload, program: &Path, chain: Chain) -> Result<f64>
     let mut port = manager.wait_for_output("listening for workers on port ")?;
     // Keep the foreman's handle until the end, because dropping it stops the process.
     let mut foreman_process = None;
-    if chain == Chain::Foreman {
+    if topology == Topology::Foreman {
         let (foreman, foreman_port) = start_foreman(&namespace, &folder, &port)?;
         (foreman_process, port) = (Some(foreman), foreman_port);
     }

@@ -30,10 +30,10 @@ pub fn check(file: &File) -> Vec<Finding> {
         } else if module_ends.last().is_some_and(|end| end == line) {
             module_ends.pop();
         }
-        let leaves_command =
+        let climbs_to_commands =
             depth.is_some_and(|depth| code.contains(&"super::".repeat(depth + module_ends.len())));
         // Also reject any `use` in `commands.rs`, which could re-export a subcommand's items.
-        if leaves_command
+        if climbs_to_commands
             || refers_to_commands(code)
             || path == "commands.rs" && code.contains("use ")
         {
@@ -58,7 +58,7 @@ mod tests {
 
     #[test]
     fn an_import_of_another_command_is_found() {
-        for (path, text, count) in [
+        for (path, text, expected_findings) in [
             ("commands/submit.rs", "use super::wait::receive;", 1),
             ("commands/submit.rs", "let port = super::foreman::PORT;", 1),
             ("commands/submit.rs", "use crate::commands::wait;", 1),
@@ -85,7 +85,7 @@ mod tests {
                 path: format!("{SOURCES}{path}"),
                 text: text.to_owned(),
             };
-            assert_eq!(check(&file).len(), count, "{path}: {text}");
+            assert_eq!(check(&file).len(), expected_findings, "{path}: {text}");
         }
     }
 }

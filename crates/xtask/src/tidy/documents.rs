@@ -133,7 +133,7 @@ fn workspace_dependencies(manifest: &File) -> Vec<&str> {
 
 fn check_error_pages(files: &[File]) -> Vec<Finding> {
     // The file and line in which each error code first occurs.
-    let mut used: BTreeMap<String, (&File, usize)> = BTreeMap::new();
+    let mut first_uses: BTreeMap<String, (&File, usize)> = BTreeMap::new();
     let is_source_file = |file: &&File| file.is_rust() || file.path.ends_with(".py");
     for file in files.iter().filter(is_source_file) {
         for (number, line) in file
@@ -141,7 +141,7 @@ fn check_error_pages(files: &[File]) -> Vec<Finding> {
             .filter(|(_, line)| !line.trim_start().starts_with("//"))
         {
             for code in find_error_codes(line) {
-                used.entry(code).or_insert((file, number));
+                first_uses.entry(code).or_insert((file, number));
             }
         }
     }
@@ -158,21 +158,19 @@ fn check_error_pages(files: &[File]) -> Vec<Finding> {
         .filter_map(page)
         .filter(|page| find_error_codes(page).len() == 1)
         .collect();
-    let undocumented =
-        used.iter()
-            .filter(|(code, _)| !pages.contains(*code))
-            .map(|(code, (file, number))| {
-                Finding::at_line(
-                    file,
-                    *number,
-                    format!(
-                        "write {ERRORS}{code}.md, or use the code of an error that has its page."
-                    ),
-                )
-            });
+    let undocumented = first_uses
+        .iter()
+        .filter(|(code, _)| !pages.contains(*code))
+        .map(|(code, (file, number))| {
+            Finding::at_line(
+                file,
+                *number,
+                format!("write {ERRORS}{code}.md, or use the code of an error that has its page."),
+            )
+        });
     let unused = pages
         .iter()
-        .filter(|code| !used.contains_key(*code))
+        .filter(|code| !first_uses.contains_key(*code))
         .map(|code| {
             Finding::in_file(
                 &format!("{ERRORS}{code}.md"),

@@ -14,7 +14,7 @@ use crate::{cargo, suite};
 pub fn check() -> Result<Vec<Finding>> {
     let workspace = resolve(&["--workspace"])?;
     let binary_build = resolve(&["--package", "muster", "--edges", "no-dev"])?;
-    let extension_build = resolve(&["--package", suite::EXTENSION])?;
+    let extension_build = resolve(&["--package", suite::PYTHON_EXTENSION])?;
     let mut findings = compare("crates/muster/Cargo.toml", &binary_build, &workspace);
     findings.extend(compare(
         "crates/python/Cargo.toml",

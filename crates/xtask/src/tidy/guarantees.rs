@@ -99,10 +99,10 @@ fn tests(file: &File) -> Vec<&str> {
 mod tests {
     use super::*;
 
-    const ROWS: &str = "| id | guarantee | tests |\n|---|---|---|\n";
+    const TABLE_HEADER: &str = "| id | guarantee | tests |\n|---|---|---|\n";
 
     fn findings_for(rows: &str, path: &str, source: &str) -> Vec<String> {
-        let page = format!("{ROWS}{rows}\n");
+        let page = format!("{TABLE_HEADER}{rows}\n");
         let files = [(PAGE, page.as_str()), (path, source)].map(|(path, text)| File {
             path: path.to_owned(),
             text: text.to_owned(),

@@ -60,7 +60,7 @@ mod tests {
 
     #[test]
     fn an_early_return_needs_a_recorded_skip() {
-        for (body, count) in [
+        for (body, expected_findings) in [
             ("if !is_root() {\n        return;\n    }", 1),
             ("let Some(disk) = mount() else { return };", 1),
             ("return eprintln!(\"skipped: no disk\");", 1),
@@ -72,7 +72,7 @@ mod tests {
                 path: "tests/src/disks.rs".to_owned(),
                 text: format!("#[test]\nfn works() {{\n    {body}\n}}\n"),
             };
-            assert_eq!(check(&file).len(), count, "{body}");
+            assert_eq!(check(&file).len(), expected_findings, "{body}");
         }
     }
 }

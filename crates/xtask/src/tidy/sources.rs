@@ -96,11 +96,11 @@ fn find_forbidden_text(file: &File) -> Vec<Finding> {
     let hits =
         code.flat_map(|(number, line)| FORBIDDEN.iter().map(move |rule| (number, line, rule)));
     hits.filter(|(_, line, (word, _))| line.contains(word))
-        .map(|(number, _, (word, remedy))| {
+        .map(|(number, _, (word, advice))| {
             Finding::at_line(
                 file,
                 number,
-                format!("`{word}` may not stand here: {remedy}"),
+                format!("`{word}` may not stand here: {advice}"),
             )
         })
         .collect()
@@ -151,11 +151,11 @@ fn starts_path(line: &str, folder: &str) -> bool {
 fn find_io_names(file: &File) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (number, line) in production_lines(file) {
-        for (word, remedy) in IO_NAMES.iter().filter(|(word, _)| line.contains(word)) {
+        for (word, advice) in IO_NAMES.iter().filter(|(word, _)| line.contains(word)) {
             findings.push(Finding::at_line(
                 file,
                 number,
-                format!("`{word}` may not stand in a pure crate: {remedy}"),
+                format!("`{word}` may not stand in a pure crate: {advice}"),
             ));
         }
     }
@@ -214,12 +214,12 @@ mod tests {
 
     #[test]
     fn each_forbidden_word_is_found_with_its_line() {
-        for (word, remedy) in FORBIDDEN {
+        for (word, advice) in FORBIDDEN {
             let found = findings_for("tests/src/a.rs", &format!("fn a() {{\n    {word}\n}}\n"));
             assert_eq!(
                 found,
                 [format!(
-                    "tests/src/a.rs:2: `{word}` may not stand here: {remedy}"
+                    "tests/src/a.rs:2: `{word}` may not stand here: {advice}"
                 )]
             );
         }
@@ -308,7 +308,7 @@ mod tests {
 
     #[test]
     fn io_in_a_pure_crate_is_reported() {
-        for (word, remedy) in IO_NAMES {
+        for (word, advice) in IO_NAMES {
             let found = findings_for(
                 "crates/sched/src/queue.rs",
                 &format!("//! Queues.\nuse {word};\n"),
@@ -316,7 +316,7 @@ mod tests {
             assert_eq!(
                 found,
                 [format!(
-                    "crates/sched/src/queue.rs:2: `{word}` may not stand in a pure crate: {remedy}"
+                    "crates/sched/src/queue.rs:2: `{word}` may not stand in a pure crate: {advice}"
                 )]
             );
         }

@@ -134,7 +134,7 @@ fn private_copy_cases() -> Vec<Case> {
 fn tampered_idle_copy_is_not_reused() {
     let mut fixture = Fixture::new("lent");
     let assert_input_is_intact = |fixture: &mut Fixture| {
-        let mut run = fixture.run("cat large", &[]);
+        let mut run = fixture.build_run("cat large", &[]);
         for input in &mut run.inputs {
             input.kind = InputKind::File(FileAttributes {
                 mode: 0o644,
@@ -164,7 +164,7 @@ fn tampered_idle_copy_is_not_reused() {
         ),
     ] {
         // Tamper from a run without inputs, so that the cached copy is idle while it is changed.
-        let mut run = fixture.run(script, &[]);
+        let mut run = fixture.build_run(script, &[]);
         run.inputs.clear();
         assert_eq!(
             fixture.supervisor.run(&run).reason,
@@ -185,7 +185,7 @@ fn inputs_with_conflicting_paths_are_not_staged() {
         (["a/b", "a"], "a"),
         (["a", "a"], "a"),
     ] {
-        let mut run = fixture.run("true", &[]);
+        let mut run = fixture.build_run("true", &[]);
         run.inputs = names
             .map(|name| fixture.world.input(name, SMALL_CONTENTS))
             .into();

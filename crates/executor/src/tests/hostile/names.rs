@@ -20,7 +20,7 @@ fn hostile_name_is_rejected_or_stays_in_sandbox() {
     for &(case, name) in &accepted {
         // The name is both input and output. The script checks that the sandbox holds exactly one
         // file, and touches it so that it counts as written.
-        let mut run = fixture.run(
+        let mut run = fixture.build_run(
             "[ \"$(find . -type f | wc -l)\" = 1 ] && find . -type f -exec touch {} +",
             &[name],
         );

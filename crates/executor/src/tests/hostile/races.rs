@@ -59,7 +59,7 @@ fn a_file_that_changes_while_it_is_collected_is_stored_whole_or_not_at_all() {
     for (case, output, change, expected_reasons) in cases {
         let dir = root.join("box");
         fs::create_dir(&dir).expect("a directory");
-        let observed = collect_while_changing(
+        let seen_collected_and_missing = collect_while_changing(
             &store,
             &dir,
             protected.path(),
@@ -68,7 +68,7 @@ fn a_file_that_changes_while_it_is_collected_is_stored_whole_or_not_at_all() {
             expected_reasons,
         );
         assert_eq!(
-            observed,
+            seen_collected_and_missing,
             [true, true],
             "{case}: the output was seen both collected and missing"
         );
@@ -102,7 +102,7 @@ fn collect_while_changing(
     let run = with_outputs(sh("true"), &[output]);
     let dir_file = fs::File::open(dir).expect("a directory");
     // [was ever collected, was ever missing for an expected reason]
-    let mut observed = [false; 2];
+    let mut seen_collected_and_missing = [false; 2];
     run_concurrently(
         || change(dir, protected),
         || {
@@ -120,10 +120,11 @@ fn collect_while_changing(
                     Ok(collected) => {
                         for output in &collected.outputs {
                             assert_has_test_contents(store, output.file.digest);
-                            observed[0] = true;
+                            seen_collected_and_missing[0] = true;
                         }
                         for missing in collected.missing {
-                            observed[1] |= expected_reasons.contains(&missing.reason);
+                            seen_collected_and_missing[1] |=
+                                expected_reasons.contains(&missing.reason);
                             let is_allowed = expected_reasons.contains(&missing.reason)
                                 || missing.reason == MissingReason::Absent;
                             assert!(is_allowed, "{missing:?}");
@@ -131,17 +132,17 @@ fn collect_while_changing(
                     }
                     // The entry was changed between two checks.
                     Err(ExitReason::CollectingFailed { .. }) => {
-                        observed[1] |= expected_reasons.is_empty()
+                        seen_collected_and_missing[1] |= expected_reasons.is_empty()
                     }
                     Err(reason) => panic!("{reason:?}"),
                 }
-                if observed == [true, true] {
+                if seen_collected_and_missing == [true, true] {
                     break;
                 }
             }
         },
     );
-    observed
+    seen_collected_and_missing
 }
 
 /// Asserts that a stored output contains only data written by a [`Change`]. If the output does not

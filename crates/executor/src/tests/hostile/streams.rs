@@ -122,7 +122,7 @@ fn long_stream_is_stored_even_if_its_file_is_replaced() {
         "ln $PROTECTED/precious",
         "touch",
     ] {
-        let run = fixture.run(
+        let run = fixture.build_run(
             &format!("rm ../out; {replace_command} ../out; seq 10000"),
             &[],
         );

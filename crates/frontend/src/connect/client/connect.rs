@@ -42,7 +42,7 @@ pub(super) async fn connect(
     master: &MasterAddress,
     first_attempt: FirstAttempt,
 ) -> Result<Connection, ClientError> {
-    let (known_delay, moved_delay) = match first_attempt {
+    let (known_delay, look_up_delay) = match first_attempt {
         FirstAttempt::Link(address, link) => match handshake(address, link).await? {
             Ok(connection) => return Ok(connection),
             Err(_) => (Duration::ZERO, LOOK_UP_DELAY),
@@ -57,7 +57,7 @@ pub(super) async fn connect(
         connect_to_known(options, master).await
     };
     let dial_new_address = async {
-        let mut delay = moved_delay;
+        let mut delay = look_up_delay;
         loop {
             let (address, link) = master.dial_moved(delay).await;
             if let Ok(connection) = handshake(address, link).await? {

@@ -30,7 +30,7 @@ struct CheckState {
     version: u16,
     /// The master's epoch, a counter that rises with each start. Set only for an older master (wire
     /// version 8 or earlier), which has no incarnations.
-    earlier_release_epoch: Option<u32>,
+    older_master_epoch: Option<u32>,
 }
 
 impl IdentityCheck {
@@ -77,19 +77,19 @@ impl IdentityCheck {
     pub fn accept(&self, new: &Numbering) -> Result<(), ClientError> {
         let mut state = self.lock();
         state.replace(new.clone())?;
-        state.earlier_release_epoch = None;
+        state.older_master_epoch = None;
         Ok(())
     }
 
     /// Like `accept`, but for an older master without incarnations. Derives the numbering from that
     /// master's first status reply.
-    pub fn accept_earlier_release(&self, status: &StatusReply) -> Result<(), ClientError> {
+    pub fn accept_older_master(&self, status: &StatusReply) -> Result<(), ClientError> {
         let mut state = self.lock();
         // After a standby takes over, it may reuse task numbers, so treat the client's tasks as
         // lost. A take-over raises the epoch by `TAKE_OVER_EPOCHS`. Test for only half of that,
         // because the standby may have started from a slightly older epoch.
         let is_take_over = |known_epoch| status.epoch.abs_diff(known_epoch) >= TAKE_OVER_EPOCHS / 2;
-        if state.earlier_release_epoch.is_some_and(is_take_over)
+        if state.older_master_epoch.is_some_and(is_take_over)
             && let Some(TaskIdentity { task, .. }) = state.last_identity()
         {
             return Err(ClientError::TasksLost { task });
@@ -98,7 +98,7 @@ impl IdentityCheck {
             status.master,
             status.tasks.submitted,
         ))?;
-        state.earlier_release_epoch = Some(status.epoch);
+        state.older_master_epoch = Some(status.epoch);
         Ok(())
     }
 
@@ -166,7 +166,7 @@ mod tests {
         // 5, or none.
         assert!(check.accept(&numbering_after_restart(20, 9)).is_err());
         assert!(check.accept(&numbering_after_restart(10, 4)).is_err());
-        assert!(check.accept_earlier_release(&status(1, 3, 9)).is_err());
+        assert!(check.accept_older_master(&status(1, 3, 9)).is_err());
         assert!(check.accept(&numbering_after_restart(10, 5)).is_ok());
     }
 
@@ -199,12 +199,12 @@ mod tests {
         for reported_id in [0, 1] {
             let check = IdentityCheck::default();
             check
-                .accept_earlier_release(&status(reported_id, 1, 0))
+                .accept_older_master(&status(reported_id, 1, 0))
                 .unwrap();
             check.record_issued_task(TaskId(3));
             assert!(
                 check
-                    .accept_earlier_release(&status(reported_id, 2, 7))
+                    .accept_older_master(&status(reported_id, 2, 7))
                     .is_ok()
             );
             assert!(
@@ -219,12 +219,12 @@ mod tests {
     #[test]
     fn older_master_fails_after_new_project_restore_or_take_over() {
         let check = IdentityCheck::default();
-        check.accept_earlier_release(&status(1, 5, 0)).unwrap();
+        check.accept_older_master(&status(1, 5, 0)).unwrap();
         check.record_issued_task(TaskId(3));
         // Another master id, too few tasks, and a jump in the epoch, in that order.
         for new_status in [status(2, 1, 9), status(1, 6, 2), status(1, 1_002, 9)] {
             assert!(
-                check.accept_earlier_release(&new_status).is_err(),
+                check.accept_older_master(&new_status).is_err(),
                 "{new_status:?}"
             );
         }

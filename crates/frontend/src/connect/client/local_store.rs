@@ -37,7 +37,7 @@ impl LocalStore {
         blocking(move || store.remove_leftovers().map_err(io::Error::other))
             .await
             .ok();
-        let (mut copies, arriving_bytes) = (VecDeque::new(), Arc::new(AtomicU64::new(0)));
+        let (mut copies, in_flight_bytes) = (VecDeque::new(), Arc::new(AtomicU64::new(0)));
         for (digest, path) in files {
             if copies.len() == copy_thread_count()
                 && let Some(oldest) = copies.pop_front()
@@ -45,10 +45,11 @@ impl LocalStore {
                 join_copy(oldest).await;
             }
             let (store, digest, path) = (Arc::clone(&self.0), *digest, path.clone());
-            let (sent_bytes, arriving_bytes) =
-                (Arc::clone(sent_bytes), Arc::clone(&arriving_bytes));
+            let (sent_bytes, in_flight_bytes) =
+                (Arc::clone(sent_bytes), Arc::clone(&in_flight_bytes));
             copies.push_back(spawn_blocking(move || {
-                if let Err(why) = copy_to_store(&store, digest, &path, &sent_bytes, &arriving_bytes)
+                if let Err(why) =
+                    copy_to_store(&store, digest, &path, &sent_bytes, &in_flight_bytes)
                 {
                     tracing::debug!(
                         path = %path.display(),
@@ -113,14 +114,14 @@ async fn join_copy(copy: BlockingTask<()>) {
     }
 }
 
-/// Copies a file into the store if there is enough free space. `arriving_bytes` is the total size
+/// Copies a file into the store if there is enough free space. `in_flight_bytes` is the total size
 /// of the copies that are in progress on all threads.
 fn copy_to_store(
     store: &ContentStore,
     digest: Digest,
     path: &Path,
     sent_bytes: &AtomicU64,
-    arriving_bytes: &AtomicU64,
+    in_flight_bytes: &AtomicU64,
 ) -> io::Result<()> {
     let bytes = std::fs::metadata(path)?.len();
     if is_buffer(path) && store.link_in(path, digest).is_ok() {
@@ -129,9 +130,9 @@ fn copy_to_store(
     }
     // Count the bytes that other threads are about to write, because the free space does not
     // reflect them yet. Otherwise the copies together could leave no space for a task's sandbox.
-    let other_bytes = arriving_bytes.fetch_add(bytes, Ordering::Relaxed);
+    let other_bytes = in_flight_bytes.fetch_add(bytes, Ordering::Relaxed);
     let result = copy_if_space_allows(store, digest, path, bytes, other_bytes, sent_bytes);
-    arriving_bytes.fetch_sub(bytes, Ordering::Relaxed);
+    in_flight_bytes.fetch_sub(bytes, Ordering::Relaxed);
     result
 }
 

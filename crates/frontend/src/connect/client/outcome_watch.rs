@@ -29,7 +29,7 @@ pub struct OutcomeWatch<'a> {
     awaited: TaskSet,
     /// The part of `awaited` that the client has asked the master to send. It may be smaller,
     /// because one request holds at most `RANGES_MAX` ranges.
-    watched: TaskSet,
+    subscribed: TaskSet,
     stream: Option<OutcomeStream>,
     /// Whether the subscription must be renewed.
     needs_resubscribe: bool,
@@ -37,7 +37,7 @@ pub struct OutcomeWatch<'a> {
     is_stream_fresh: bool,
     /// Outcomes that arrived before the reply to their submit.
     early_outcomes: Vec<Outcome>,
-    is_check_due: bool,
+    is_taken_check_due: bool,
     check_timer: Interval,
 }
 
@@ -60,12 +60,12 @@ impl<'a> OutcomeWatch<'a> {
             client,
             master_use,
             awaited: TaskSet::default(),
-            watched: TaskSet::default(),
+            subscribed: TaskSet::default(),
             stream: None,
             needs_resubscribe: true,
             is_stream_fresh: false,
             early_outcomes: Vec::new(),
-            is_check_due: false,
+            is_taken_check_due: false,
             check_timer,
         }
     }
@@ -138,19 +138,19 @@ impl<'a> OutcomeWatch<'a> {
         if is_shared && self.is_complete() {
             return std::future::pending().await;
         }
-        if self.needs_resubscribe || is_shared && self.watched.is_empty() {
+        if self.needs_resubscribe || is_shared && self.subscribed.is_empty() {
             self.subscribe().await?;
         }
         let Some(stream) = &mut self.stream else {
             return Ok(WatchedOutcomes::default());
         };
-        if self.is_check_due && stream.receiver.is_empty() {
+        if self.is_taken_check_due && stream.receiver.is_empty() {
             return self.find_taken().await;
         }
         let frame = tokio::select! {
             frame = stream.next() => frame?,
             _ = self.check_timer.tick(), if is_shared => {
-                self.is_check_due = true;
+                self.is_taken_check_due = true;
                 return Ok(WatchedOutcomes::default());
             }
         };
@@ -160,13 +160,13 @@ impl<'a> OutcomeWatch<'a> {
         };
         let mut arrivals = self.accept(frame.outcomes);
         // `frame.open` counts the outcomes that the master has yet to send. If it is 0, the tasks
-        // left in `watched` must have been taken. But a frame of an earlier subscription counts
+        // left in `subscribed` must have been taken. But a frame of an earlier subscription counts
         // different tasks, so ask the master if this may be such a frame.
-        if is_shared && frame.open == 0 && !self.watched.is_empty() {
+        if is_shared && frame.open == 0 && !self.subscribed.is_empty() {
             if self.is_stream_fresh {
                 arrivals.taken = self.remove_taken(&TaskSet::default());
             } else {
-                self.is_check_due = true;
+                self.is_taken_check_due = true;
             }
         }
         Ok(arrivals)
@@ -183,7 +183,7 @@ impl<'a> OutcomeWatch<'a> {
         };
         self.stream = Some(self.client.watch(ranges.clone()).await?);
         if self.master_use == MasterUse::Shared {
-            self.watched = ranges.into_iter().collect();
+            self.subscribed = ranges.into_iter().collect();
         }
         (self.needs_resubscribe, self.is_stream_fresh) = (false, false);
         Ok(())
@@ -192,7 +192,7 @@ impl<'a> OutcomeWatch<'a> {
     /// Returns the `outcomes` of awaited tasks, and stops waiting for those tasks.
     fn accept(&mut self, mut outcomes: Vec<Outcome>) -> WatchedOutcomes {
         let is_new = |outcome: &mut Outcome| {
-            self.watched.remove(outcome.task);
+            self.subscribed.remove(outcome.task);
             self.awaited.remove(outcome.task)
         };
         let new_outcomes = outcomes.extract_if(.., is_new).collect();
@@ -213,13 +213,13 @@ impl<'a> OutcomeWatch<'a> {
             self.flush_and_resubscribe().await?;
             return Ok(WatchedOutcomes::default());
         }
-        let pending = timeout(CHECK_TIMEOUT, self.client.pending(&self.watched)).await;
+        let pending = timeout(CHECK_TIMEOUT, self.client.pending(&self.subscribed)).await;
         let pending = pending.unwrap_or(Ok(None))?;
         // Outcomes that were sent before the reply are already queued, and must be handled first.
         if self.stream.iter().any(|stream| !stream.receiver.is_empty()) {
             return Ok(WatchedOutcomes::default());
         }
-        self.is_check_due = false;
+        self.is_taken_check_due = false;
         let taken = pending.map(|pending| self.remove_taken(&pending));
         Ok(WatchedOutcomes {
             taken: taken.unwrap_or_default(),
@@ -242,7 +242,7 @@ impl<'a> OutcomeWatch<'a> {
             self.client.cancel(Vec::new()).await?;
         }
         self.subscribe().await?;
-        (self.is_stream_fresh, self.is_check_due) = (true, false);
+        (self.is_stream_fresh, self.is_taken_check_due) = (true, false);
         Ok(())
     }
 
@@ -253,8 +253,8 @@ impl<'a> OutcomeWatch<'a> {
                 .flat_map(|range| other.absent_in(range))
                 .collect()
         };
-        let taken = difference(&self.watched, pending);
-        self.watched = difference(&self.watched, &taken);
+        let taken = difference(&self.subscribed, pending);
+        self.subscribed = difference(&self.subscribed, &taken);
         self.awaited = difference(&self.awaited, &taken);
         taken
     }

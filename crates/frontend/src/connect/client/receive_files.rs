@@ -138,11 +138,11 @@ impl<'a> Download<'a> {
         link: &Link,
         local_store: Option<LocalStore>,
     ) -> Result<(), TransferFailure> {
-        let stored_files = self
+        let non_direct_files = self
             .remaining
             .iter()
             .take_while(|file| file.direct_path.is_none());
-        let candidates = &self.remaining[..stored_files.take(PACK_FILES).count()];
+        let candidates = &self.remaining[..non_direct_files.take(PACK_FILES).count()];
         // If the master is on this host, copy large files straight from its store. Small files
         // always use the connection, because the store keeps many of them in one file.
         let large_count = candidates
@@ -252,17 +252,17 @@ impl<'a> Download<'a> {
         let (link, batch) = (link.clone(), [file.clone()]);
         let (root, path) = (Arc::clone(&self.root), self.path.clone());
         let request = BulkRequest::Get(vec![file.digest()]);
-        let interrupted = self.partial_file.take();
-        let (receive_result, interrupted) = on_transfer_thread(Box::pin(async move {
+        let partial = self.partial_file.take();
+        let (receive_result, partial) = on_transfer_thread(Box::pin(async move {
             let Some(streams) = Streams::request_over_tcp(&link, &request).await else {
-                return (None, interrupted);
+                return (None, partial);
             };
             let mut response = FileResponse::Stream(streams);
             let mut download = Download {
                 root,
                 path,
                 remaining: &batch,
-                partial_file: interrupted,
+                partial_file: partial,
             };
             let receive_result = download.receive_batch(&mut response, &batch).await;
             if let (Err(TransferFailure::Connection(error)), FileResponse::Stream(streams)) =
@@ -273,7 +273,7 @@ impl<'a> Download<'a> {
             (Some(receive_result), download.partial_file)
         }))
         .await;
-        self.partial_file = interrupted;
+        self.partial_file = partial;
         receive_result
     }
 

@@ -101,7 +101,7 @@ pub(super) struct Session {
     version: u16,
     /// Encoded requests that await a reply, oldest first. They are resent after a reconnect.
     unanswered: VecDeque<(Vec<u8>, ReplySender)>,
-    watch: Option<OutcomeWatch>,
+    subscription: Option<Subscription>,
     /// Tasks whose outcomes have been delivered to the user. If a restarted master resends these
     /// outcomes, they are dropped.
     delivered: TaskSet,
@@ -110,7 +110,7 @@ pub(super) struct Session {
 
 /// The current subscription to outcomes.
 #[derive(Debug)]
-struct OutcomeWatch {
+struct Subscription {
     frame: Frame,
     sender: mpsc::Sender<Outcomes>,
     /// Tasks whose outcomes have been forwarded to the subscriber.
@@ -143,7 +143,7 @@ impl Session {
             files,
             version: VERSIONS.0,
             unanswered: VecDeque::new(),
-            watch: None,
+            subscription: None,
             delivered: TaskSet::default(),
             outcome_digests: Arc::default(),
         }
@@ -163,9 +163,9 @@ impl Session {
 
     async fn keep_connected(&mut self, connected: oneshot::Sender<()>) -> Result<(), ClientError> {
         let (mut connected, files) = (Some(connected), Arc::clone(&self.files));
-        let (mut first_try, mut has_moved) = (FirstAttempt::Known, false);
+        let (mut first_attempt, mut has_moved) = (FirstAttempt::Known, false);
         loop {
-            let connection = connect(&self.options, &files.address, first_try).await?;
+            let connection = connect(&self.options, &files.address, first_attempt).await?;
             let Connection {
                 address,
                 link,
@@ -194,7 +194,7 @@ impl Session {
                 (address, new) = files.address.dial_moved_when_silent(&link) => ConnectionEnd::Moved(address, new),
             };
             files.address.set_disconnected();
-            first_try = match end {
+            first_attempt = match end {
                 ConnectionEnd::Closed => {
                     link.finish(CloseCode::Done).await;
                     return Ok(());
@@ -268,7 +268,7 @@ impl Session {
                         }
                     }
                     Ok(Frame::StatusReply(status)) if awaits_status => {
-                        self.identity.accept_earlier_release(&status)?;
+                        self.identity.accept_older_master(&status)?;
                         (awaits_status, is_sending_paused) = (false, false);
                         self.resend_requests(&mut bytes);
                     }
@@ -303,7 +303,7 @@ impl Session {
         {
             Frame::from(caller).encode(bytes);
         }
-        if let Some(watch) = &self.watch {
+        if let Some(watch) = &self.subscription {
             watch.frame.encode_for(self.version, bytes);
         }
         for (frame, _) in &self.unanswered {
@@ -355,7 +355,7 @@ impl Session {
             }
             SessionRequest::Watch(frame, sender) => {
                 frame.encode_for(self.version, bytes);
-                self.watch = Some(OutcomeWatch {
+                self.subscription = Some(Subscription {
                     frame,
                     sender,
                     seen: TaskSet::default(),
@@ -401,7 +401,7 @@ impl Session {
     fn answer_keyed_tasks(&mut self, keyed: KeyedTasks) {
         for task in &keyed.tasks {
             self.delivered.remove(*task);
-            if let Some(watch) = &mut self.watch {
+            if let Some(watch) = &mut self.subscription {
                 watch.seen.remove(*task);
             }
         }
@@ -632,7 +632,7 @@ impl Session {
         mut outcomes: Outcomes,
         bytes: &mut Vec<u8>,
     ) -> Result<(), UnexpectedFrame> {
-        let Some(watch) = &mut self.watch else {
+        let Some(watch) = &mut self.subscription else {
             return Err(UnexpectedFrame);
         };
         if let Some(last) = outcomes.outcomes.iter().map(|outcome| outcome.task).max() {

@@ -319,15 +319,15 @@ fn split_into_frames(
     let mut frames = Vec::from_iter(first);
     let (mut rows, mut amends) = (tasks.rows.into_iter(), tasks.amends.into_iter());
     for task in tasks.bodies {
-        let weight = task.weight();
-        check_weighed(template, &task, template_bytes + weight)?;
-        bytes += weight + ROWS_BYTES;
+        let task_bytes = task.weight();
+        check_weighed(template, &task, template_bytes + task_bytes)?;
+        bytes += task_bytes + ROWS_BYTES;
         if frames
             .last()
             .is_none_or(|frame| frame.tasks.len() == BATCH_MAX || bytes > BODY_BYTES_MAX)
         {
             frames.push(new_frame());
-            bytes = template_bytes + weight + ROWS_BYTES;
+            bytes = template_bytes + task_bytes + ROWS_BYTES;
         }
         let last = frames.len() - 1;
         frames[last].tasks.push(task);

@@ -51,20 +51,20 @@ impl ArgumentPart {
     }
 
     /// Like `of`, for a file whose path differs in the task's sandbox. `typed_path` is the path
-    /// that the user typed, and `value` is the path in the sandbox.
+    /// that the user typed, and `sandbox_path` is the path in the sandbox.
     ///
     /// An edit applies to the typed path. If it changes only the file name, the result is next to
-    /// `value`. For example, with `/data/a.txt` typed and `a.txt` in the sandbox, `s/txt/csv/`
+    /// `sandbox_path`. For example, with `/data/a.txt` typed and `a.txt` in the sandbox, `s/txt/csv/`
     /// gives `a.csv`, but `s/data/out/` gives `/out/a.txt`.
-    pub(super) fn of_sandbox_path(&self, value: &str, typed_path: &str) -> String {
-        let sandbox_part = self.of(value);
+    pub(super) fn of_sandbox_path(&self, sandbox_path: &str, typed_path: &str) -> String {
+        let sandbox_part = self.of(sandbox_path);
         let ArgumentPart::Edited(edit) = self else {
             return sandbox_part;
         };
         let typed_part = edit.apply(typed_path);
-        let is_in_same_directory = match typed_path.strip_suffix(value) {
+        let is_in_same_directory = match typed_path.strip_suffix(sandbox_path) {
             Some(directory) => typed_part.strip_prefix(directory) == Some(&sandbox_part),
-            // The user typed an absolute path, and `value` is its relative form.
+            // The user typed an absolute path, and `sandbox_path` is its relative form.
             None => typed_part.starts_with('/') && sandbox_part.ends_with(&typed_part),
         };
         if is_in_same_directory {

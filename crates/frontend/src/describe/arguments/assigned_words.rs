@@ -39,16 +39,16 @@ pub(super) fn read_computed(script: &Script, values: &[Vec<String>]) -> Computed
         return computed;
     }
     let mut variables = KnownVariables {
-        values,
+        placeholder_values: values,
         unassigned: BTreeSet::new(),
         known: HashMap::from([("PWD".to_owned(), vec![quoted(".")])]),
     };
     let mut loop_variable = None;
-    let literal = |index: Option<usize>| script.words.get(index?)?.literal();
+    let literal_at = |index: Option<usize>| script.words.get(index?)?.literal();
     for (index, word) in script.words.iter().enumerate() {
         let expansions = variables.expand_word(word, &[]);
         let is_file_test_operand = matches!(
-            literal(index.checked_sub(1)).as_deref(),
+            literal_at(index.checked_sub(1)).as_deref(),
             Some("-f" | "-e" | "-s" | "-r")
         );
         if expansions.is_empty()
@@ -71,8 +71,8 @@ pub(super) fn read_computed(script: &Script, values: &[Vec<String>]) -> Computed
         }
         // In `for NAME in WORDS; do`, each word between `in` and `do` is a value of `NAME`.
         match (word.literal().as_deref(), &loop_variable) {
-            (Some("in"), None) if literal(index.checked_sub(2)).as_deref() == Some("for") => {
-                loop_variable = literal(index.checked_sub(1));
+            (Some("in"), None) if literal_at(index.checked_sub(2)).as_deref() == Some("for") => {
+                loop_variable = literal_at(index.checked_sub(1));
                 variables
                     .known
                     .extend(loop_variable.clone().zip(Some(Vec::new())));
@@ -92,7 +92,7 @@ pub(super) fn read_computed(script: &Script, values: &[Vec<String>]) -> Computed
 
 struct KnownVariables<'a> {
     /// The values of each placeholder.
-    values: &'a [Vec<String>],
+    placeholder_values: &'a [Vec<String>],
     /// The values that each variable takes.
     known: HashMap<String, Vec<Value>>,
     unassigned: BTreeSet<String>,
@@ -145,7 +145,7 @@ impl KnownVariables<'_> {
                         .unwrap_or_else(|| fallback.to_vec())
                 }
                 WordPart::Placeholder(index) => {
-                    let values = self.values.get(index).into_iter().flatten();
+                    let values = self.placeholder_values.get(index).into_iter().flatten();
                     values.map(|value| quoted(value)).collect()
                 }
                 WordPart::Bare(_) | WordPart::Quoted(_) => {
@@ -197,8 +197,8 @@ fn apply_expansion(operation: &str, value: &Value) -> Option<Value> {
         Some(operand) => (true, operand),
         None => (false, operand),
     };
-    let split = |delimiter: &str, is_last: bool| {
-        if is_last {
+    let split = |delimiter: &str, at_last_match: bool| {
+        if at_last_match {
             text.rsplit_once(delimiter)
         } else {
             text.split_once(delimiter)

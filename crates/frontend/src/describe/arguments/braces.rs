@@ -126,13 +126,13 @@ fn read_plus(content: &str, sources: &ArgumentSources) -> Option<Braces> {
     if !sources.has_plus() {
         // Without `--plus`, report only forms that start with `%`, `#` or `/`, such as `{%.gz}`.
         // Those that start with a comma or colon are common in shell and Python code.
-        let is_form = form.starts_with(['%', '#', '/']) && !form.contains(char::is_whitespace);
-        let is_form =
-            is_form && (Edit::parse_plus(form).is_some() || ["##", "0#"].contains(&content));
-        return is_form.then_some(Braces::Doubtful(Doubt::NeedsPlus));
+        let is_plus_form = form.starts_with(['%', '#', '/']) && !form.contains(char::is_whitespace);
+        let is_plus_form =
+            is_plus_form && (Edit::parse_plus(form).is_some() || ["##", "0#"].contains(&content));
+        return is_plus_form.then_some(Braces::Doubtful(Doubt::NeedsPlus));
     }
     // `{##}` is the number of tasks, and `{0#}` is the task's number padded to the same width.
-    let total = sources.unselected_len();
+    let total = sources.len_before_selection();
     Some(match content {
         "##" => Braces::Placeholder(Placeholder::Total(total)),
         "0#" => Braces::Placeholder(Placeholder::Number {
@@ -234,15 +234,17 @@ fn is_repetition(before: &str, count: &str, sources: &ArgumentSources) -> bool {
 
 /// Joins the words of each `{= ... =}` that was typed without quotes, as GNU parallel does.
 pub fn join_expressions(words: Vec<String>) -> Vec<String> {
-    let last_end = words.iter().rposition(|word| word.contains("=}"));
+    let last_closing_word = words.iter().rposition(|word| word.contains("=}"));
     let mut joined: Vec<String> = Vec::new();
     for (index, word) in words.into_iter().enumerate() {
-        let is_open = |last: &str| {
+        let has_unclosed_expression = |last: &str| {
             (last.rsplit_once("{="))
                 .is_some_and(|(_, rest)| !rest.contains("=}") && !rest.starts_with('}'))
         };
         match joined.last_mut() {
-            Some(last) if Some(index) <= last_end && is_open(last) => *last += &format!(" {word}"),
+            Some(last) if Some(index) <= last_closing_word && has_unclosed_expression(last) => {
+                *last += &format!(" {word}")
+            }
             Some(_) | None => joined.push(word),
         }
     }

@@ -29,11 +29,11 @@ pub fn check_notation(
         warnings: Vec::new(),
     };
     for word in &command.words {
-        checker.check_braces(&word.text, &outline_words(word))?;
+        checker.check_braces(&word.text, &split_into_words(word))?;
         checker.check_several_values(word);
     }
     for text in options {
-        checker.check_braces(text, &[outline(text)])?;
+        checker.check_braces(text, &[with_empty_braces(text)])?;
     }
     checker.check_operators(command);
     Ok(checker.warnings)
@@ -159,11 +159,11 @@ impl NotationChecker<'_> {
             )
         };
         let has_several_values = |index: &usize| matches!(&pieces[*index], Piece::Placeholder(placeholder) if placeholder.has_several_values());
-        let is_joined = (word.script.is_none() || self.sources.has_several_combinations())
+        let needs_warning = (word.script.is_none() || self.sources.has_several_combinations())
             && (0..pieces.len())
                 .filter(has_several_values)
                 .any(is_inside_word);
-        if is_joined {
+        if needs_warning {
             self.warn(
                 "{} expands to several values inside a longer argument, which GNU parallel would split or repeat; write {1}, {2} and so on"
                     .to_owned(),
@@ -177,7 +177,7 @@ impl NotationChecker<'_> {
             .words
             .iter()
             .take_while(|word| word.script.is_none());
-        let words: Vec<String> = words.map(|word| outline(&word.text)).collect();
+        let words: Vec<String> = words.map(|word| with_empty_braces(&word.text)).collect();
         for (index, word) in words.iter().enumerate().skip(1) {
             let ends_find_exec = word == ";"
                 && words[..index]
@@ -230,7 +230,7 @@ fn find_operator(word: &str) -> Option<&'static str> {
 
 /// Splits a script into its shell words, with `{}` for each placeholder. Any other argument is
 /// returned as a single word.
-fn outline_words(word: &PatternWord) -> Vec<String> {
+fn split_into_words(word: &PatternWord) -> Vec<String> {
     let text_of = |word: &Word| {
         let text = |part: &WordPart| match part {
             WordPart::Bare(character) | WordPart::Quoted(character) => character.to_string(),
@@ -240,12 +240,12 @@ fn outline_words(word: &PatternWord) -> Vec<String> {
     };
     match &word.script {
         Some(script) => script.words.iter().map(text_of).collect(),
-        None => vec![outline(&word.text)],
+        None => vec![with_empty_braces(&word.text)],
     }
 }
 
 /// Renders `text` with `{}` in place of each placeholder.
-fn outline(text: &PlaceholderText) -> String {
+fn with_empty_braces(text: &PlaceholderText) -> String {
     let outline = |piece: &Piece| match piece {
         Piece::Text(literal) => literal.clone(),
         Piece::Placeholder(_) => "{}".to_owned(),

@@ -66,10 +66,10 @@ impl Script {
             tokens,
             position: 0,
             construct_stack: vec![Construct::Plain(None)],
-            pending_documents: Vec::new(),
+            pending_here_docs: Vec::new(),
             word: Word::default(),
-            open_cases: Vec::new(),
-            case_start: None,
+            open_case_depths: Vec::new(),
+            case_keyword_depth: None,
             script: Script::default(),
         };
         parser.parse_until_depth(0);
@@ -118,14 +118,14 @@ struct Parser<'a> {
     tokens: &'a [Token],
     position: usize,
     construct_stack: Vec<Construct>,
-    pending_documents: Vec<HereDocument>,
+    pending_here_docs: Vec<HereDocument>,
     /// The word that is being read.
     word: Word,
     /// The nesting depth of each unfinished `case` command. At that depth, `)` ends a pattern such
     /// as `*.txt)` and closes no construct.
-    open_cases: Vec<usize>,
+    open_case_depths: Vec<usize>,
     /// The nesting depth of a `case` keyword whose `in` has not been read yet.
-    case_start: Option<usize>,
+    case_keyword_depth: Option<usize>,
     script: Script,
 }
 
@@ -164,9 +164,9 @@ impl Parser<'_> {
                     Construct::Plain(end) => self.read_plain(*character, end),
                     Construct::Substitution(end) => self.read_plain(*character, Some(end)),
                     Construct::Condition => self.read_plain(*character, Some(')')),
-                    Construct::Double => self.read_double(*character),
+                    Construct::Double => self.read_double_quoted(*character),
                     Construct::Single | Construct::Escaped => {
-                        self.read_quoted(*character, innermost)
+                        self.read_single_quoted(*character, innermost)
                     }
                     Construct::Arithmetic(depth) => self.read_arithmetic(*character, depth),
                 },
@@ -191,11 +191,11 @@ impl Parser<'_> {
         self.word.is_overwritten =
             word.is_overwritten && word.parts.is_empty() && self.peek(0) == Some(' ');
         match word.literal().as_deref() {
-            Some("case") => self.case_start = Some(self.construct_stack.len()),
-            Some("in") if self.case_start.take() == Some(self.construct_stack.len()) => {
-                self.open_cases.push(self.construct_stack.len())
+            Some("case") => self.case_keyword_depth = Some(self.construct_stack.len()),
+            Some("in") if self.case_keyword_depth.take() == Some(self.construct_stack.len()) => {
+                self.open_case_depths.push(self.construct_stack.len())
             }
-            Some("esac") => drop(self.open_cases.pop()),
+            Some("esac") => drop(self.open_case_depths.pop()),
             Some(_) | None => {}
         }
         // Mark words in `(( ))` and `case` patterns as computed, so that a `*` in them is not
@@ -209,7 +209,7 @@ impl Parser<'_> {
 
     /// Returns whether a closing parenthesis here ends a pattern of `case`.
     fn is_in_case(&self) -> bool {
-        self.open_cases.last() == Some(&self.construct_stack.len())
+        self.open_case_depths.last() == Some(&self.construct_stack.len())
     }
 
     /// Enters a construct whose opening delimiter is `length` characters long.
@@ -238,7 +238,7 @@ impl Parser<'_> {
         if ";&|)".contains(character) {
             // The command ends before any `in`, so a preceding `case` was an ordinary word, as in
             // `ls case; for name in ...`.
-            self.case_start
+            self.case_keyword_depth
                 .take_if(|depth| *depth == self.construct_stack.len());
         }
         match character {
@@ -253,15 +253,15 @@ impl Parser<'_> {
             '(' => self.push(Construct::Plain(Some(')')), 1),
             '#' if self.begins_word() => self.skip_comment(),
             '<' if self.peek(1) == Some('<') && self.peek(2) == Some('<') => self.position += 3,
-            '<' if self.peek(1) == Some('<') => self.read_document_start(),
+            '<' if self.peek(1) == Some('<') => self.read_here_doc_start(),
             '>' => {
                 self.word.is_overwritten = !matches!(self.character_before(), Some('>' | '<'));
                 self.position += 1;
             }
             '\n' => {
                 self.position += 1;
-                for document in std::mem::take(&mut self.pending_documents) {
-                    self.read_document(&document);
+                for document in std::mem::take(&mut self.pending_here_docs) {
+                    self.read_here_doc(&document);
                 }
             }
             _ if character.is_ascii_whitespace() || "|&;<)".contains(character) => {
@@ -271,7 +271,7 @@ impl Parser<'_> {
         }
     }
 
-    fn read_double(&mut self, character: char) {
+    fn read_double_quoted(&mut self, character: char) {
         match character {
             '\\' => self.read_escape(),
             '"' => self.pop(),
@@ -280,7 +280,7 @@ impl Parser<'_> {
         }
     }
 
-    fn read_quoted(&mut self, character: char, quotes: Construct) {
+    fn read_single_quoted(&mut self, character: char, quotes: Construct) {
         match character {
             '\\' if quotes == Construct::Escaped => self.read_escape(),
             '\'' => self.pop(),
@@ -351,7 +351,7 @@ impl Parser<'_> {
     }
 
     /// Reads `<<END`, `<<-END` or `<<'END'`.
-    fn read_document_start(&mut self) {
+    fn read_here_doc_start(&mut self) {
         self.position += 2;
         let strips_tabs = self.peek(0) == Some('-');
         self.position += usize::from(strips_tabs);
@@ -367,7 +367,7 @@ impl Parser<'_> {
             }
             self.position += 1;
         }
-        self.pending_documents.push(HereDocument {
+        self.pending_here_docs.push(HereDocument {
             delimiter,
             is_literal,
             strips_tabs,
@@ -376,7 +376,7 @@ impl Parser<'_> {
 
     /// Reads a here document and collects its words, because the program that receives it may open
     /// files named there.
-    fn read_document(&mut self, document: &HereDocument) {
+    fn read_here_doc(&mut self, document: &HereDocument) {
         let context = if document.is_literal {
             Context::Literal
         } else {

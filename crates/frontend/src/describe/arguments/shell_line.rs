@@ -70,7 +70,7 @@ pub(super) fn script_positions(arguments: &[impl AsRef<str>]) -> Vec<usize> {
 
 /// Returns the index of the script, if the shell at index `shell` is called with `-c`.
 fn find_script_operand(arguments: &[impl AsRef<str>], shell: usize) -> Option<usize> {
-    let (mut index, mut has_script) = (shell + 1, false);
+    let (mut index, mut has_c_option) = (shell + 1, false);
     loop {
         let word = arguments.get(index)?.as_ref();
         let letters = word.strip_prefix(['-', '+']);
@@ -82,14 +82,14 @@ fn find_script_operand(arguments: &[impl AsRef<str>], shell: usize) -> Option<us
         // Skip each option and its values; the script is the first other argument. `letters` lacks
         // the leading `-`, so `"-"` means `--` and `"-rcfile"` means `--rcfile FILE`.
         index += match letters {
-            None => return has_script.then_some(index),
+            None => return has_c_option.then_some(index),
             Some("" | "-") => {
-                return Some(index + 1).filter(|index| has_script && *index < arguments.len());
+                return Some(index + 1).filter(|index| has_c_option && *index < arguments.len());
             }
             Some("-rcfile" | "-init-file") => 2,
             Some(long) if long.starts_with('-') => 1,
             Some(letters) => {
-                has_script |= letters.contains('c');
+                has_c_option |= letters.contains('c');
                 // Skip one more argument for each `o` or `O`, which takes an option name.
                 1 + letters.matches(['o', 'O']).count()
             }
@@ -124,7 +124,7 @@ mod tests {
 
     #[test]
     fn script_is_found_after_shell_options() {
-        for (command, expected) in [
+        for (command, script_index) in [
             ("sh -c S", Some(2)),
             ("bash -euo pipefail -c S x", Some(4)),
             ("bash -l -c S", Some(3)),
@@ -136,7 +136,11 @@ mod tests {
             ("bash -c", None),
         ] {
             let arguments: Vec<&str> = command.split(' ').collect();
-            assert_eq!(script_positions(&arguments).pop(), expected, "{command}");
+            assert_eq!(
+                script_positions(&arguments).pop(),
+                script_index,
+                "{command}"
+            );
         }
     }
 }

@@ -32,7 +32,7 @@ pub enum Column {
     Joined(Vec<Column>),
     /// One field of each entry of a list that `--colsep` has split. `None` where an entry has too
     /// few fields.
-    Divided {
+    Split {
         /// The name by which placeholders refer to the column.
         name: Option<String>,
         values: Vec<Option<String>>,
@@ -86,7 +86,7 @@ impl Column {
     fn len(&self) -> u64 {
         match self {
             Column::Listed { values, .. } => values.len() as u64,
-            Column::Divided { values, .. } => values.len() as u64,
+            Column::Split { values, .. } => values.len() as u64,
             Column::Numbers { count, .. } | Column::Repeated { count, .. } => *count,
             Column::Joined(parts) => parts.iter().map(Column::len).sum(),
         }
@@ -95,7 +95,7 @@ impl Column {
     pub(super) fn get(&self, index: u64) -> Option<String> {
         match self {
             Column::Listed { values, .. } => values.get(usize::try_from(index).ok()?).cloned(),
-            Column::Divided { values, .. } => values.get(usize::try_from(index).ok()?)?.clone(),
+            Column::Split { values, .. } => values.get(usize::try_from(index).ok()?)?.clone(),
             Column::Repeated { column, period, .. } => column.get(index.checked_rem(*period)?),
             Column::Numbers { first, step, .. } => Some((first + step * index).to_string()),
             Column::Joined(parts) => {
@@ -113,7 +113,7 @@ impl Column {
 
     pub(super) fn name(&self) -> Option<&str> {
         match self {
-            Column::Listed { name, .. } | Column::Divided { name, .. } => name.as_deref(),
+            Column::Listed { name, .. } | Column::Split { name, .. } => name.as_deref(),
             Column::Repeated { column, .. } => column.name(),
             Column::Numbers { .. } | Column::Joined(_) => None,
         }
@@ -213,7 +213,7 @@ impl Group {
                 other @ (Column::Listed { .. }
                 | Column::Numbers { .. }
                 | Column::Joined(_)
-                | Column::Divided { .. }
+                | Column::Split { .. }
                 | Column::Repeated { .. }) => self.columns.push(other),
             }
         }
@@ -227,9 +227,9 @@ impl Group {
                 Column::Listed { name, values } if !values.is_empty() => {
                     *name = Some(values.remove(0));
                 }
-                Column::Divided { name, values } if !values.is_empty() => *name = values.remove(0),
+                Column::Split { name, values } if !values.is_empty() => *name = values.remove(0),
                 Column::Listed { .. }
-                | Column::Divided { .. }
+                | Column::Split { .. }
                 | Column::Numbers { .. }
                 | Column::Joined(_)
                 | Column::Repeated { .. } => {}
@@ -241,7 +241,7 @@ impl Group {
 fn split_column(entries: &[String], separator: &ColumnSeparator) -> Vec<Column> {
     let rows: Vec<Vec<&str>> = entries.iter().map(|entry| separator.split(entry)).collect();
     let width = rows.iter().map(Vec::len).max().unwrap_or(1);
-    let column = |index: usize| Column::Divided {
+    let column = |index: usize| Column::Split {
         name: None,
         values: Vec::from_iter(
             rows.iter()
@@ -359,11 +359,11 @@ impl ArgumentSources {
     pub fn len(&self) -> u64 {
         self.orders
             .last()
-            .map_or_else(|| self.unselected_len(), RowOrder::len)
+            .map_or_else(|| self.len_before_selection(), RowOrder::len)
     }
 
     /// Returns the number of tasks before any selection.
-    pub fn unselected_len(&self) -> u64 {
+    pub fn len_before_selection(&self) -> u64 {
         (self.combinations()).div_ceil(self.combinations_per_task.unwrap_or(1))
     }
 
@@ -372,8 +372,8 @@ impl ArgumentSources {
     }
 
     /// Keeps only the tasks at these positions. The tasks keep their numbers.
-    pub fn select(&mut self, rows: Vec<u64>) {
-        self.orders = vec![RowOrder::Listed(rows)];
+    pub fn select(&mut self, positions: Vec<u64>) {
+        self.orders = vec![RowOrder::Listed(positions)];
     }
 
     /// Removes the tasks at the positions `skipped`. The positions that are also in `appended` are
@@ -397,10 +397,10 @@ impl ArgumentSources {
     }
 
     /// Returns the position, counted from 0, of the task with this number.
-    pub fn place_of(&self, number: u64) -> Option<u64> {
+    pub fn position_of(&self, number: u64) -> Option<u64> {
         let index = number
             .checked_sub(1)
-            .filter(|index| *index < self.unselected_len())?;
+            .filter(|index| *index < self.len_before_selection())?;
         self.orders
             .iter()
             .try_fold(index, |index, order| order.new_position(index))
@@ -411,23 +411,23 @@ impl ArgumentSources {
         self.columns().count() * self.combinations_per_task.unwrap_or(1) as usize
     }
 
-    /// Returns the arguments of the task at `index`, counted from 0; `None` past the end.
-    pub fn row(&self, index: u64) -> Option<Row> {
-        if index >= self.len() {
+    /// Returns the arguments of the task at `position`, counted from 0; `None` past the end.
+    pub fn row(&self, position: u64) -> Option<Row> {
+        if position >= self.len() {
             return None;
         }
-        let index = self
+        let position = self
             .orders
             .iter()
-            .try_rfold(index, |index, order| order.old_position(index))?;
-        self.row_of(index + 1)
+            .try_rfold(position, |position, order| order.old_position(position))?;
+        self.row_by_number(position + 1)
     }
 
     /// Returns the arguments of the task with this number, whether it is selected or not.
-    pub fn row_of(&self, number: u64) -> Option<Row> {
+    pub fn row_by_number(&self, number: u64) -> Option<Row> {
         let index = number
             .checked_sub(1)
-            .filter(|index| *index < self.unselected_len())?;
+            .filter(|index| *index < self.len_before_selection())?;
         let count = self.combinations_per_task.unwrap_or(1);
         let combinations =
             index * count..(index + 1).saturating_mul(count).min(self.combinations());

@@ -49,9 +49,9 @@ pub(super) fn decode_table(text: &str) -> Result<String, usize> {
     let is_non_ascii = |index: usize| bytes.get(index).is_some_and(|byte| !byte.is_ascii());
     let has_ascii_neighbours =
         |index: usize| !is_non_ascii(index + 1) && (index == 0 || !is_non_ascii(index - 1));
-    let is_latin =
+    let is_windows_1252 =
         (0..bytes.len()).all(|index| !is_non_ascii(index) || has_ascii_neighbours(index));
-    if is_latin {
+    if is_windows_1252 {
         Ok(WINDOWS_1252.decode(bytes).0.into_owned())
     } else {
         Err(bytes[..valid_up_to]

@@ -64,10 +64,9 @@ impl DeclaredOutputs {
     ///
     /// Output patterns that are broader than the glob are ignored. For example, if the command
     /// reads `s1_L*.fq` and declares the output `*.fq`, then `s1_L1.fq` is still an input.
-    pub(super) fn is_result_of(&self, wildcard: &str, path: &str) -> bool {
-        let wildcard = wildcard.trim_start_matches("./");
-        let is_broader =
-            |output: &&str| *output != wildcard && PathPattern::new(output).covers(wildcard);
+    pub(super) fn is_result_of(&self, glob: &str, path: &str) -> bool {
+        let glob = glob.trim_start_matches("./");
+        let is_broader = |output: &&str| *output != glob && PathPattern::new(output).covers(glob);
         self.has_name(path) || !self.outputs_covering(path).iter().all(is_broader)
     }
 

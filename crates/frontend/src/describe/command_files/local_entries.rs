@@ -27,7 +27,7 @@ pub struct LocalEntries {
     /// A cache that speeds up look-ups of paths that do not exist.
     missing: MissingNames,
     /// For each measured directory, whether it is within the upload limits.
-    small_directories: Mutex<BTreeMap<PathBuf, bool>>,
+    is_small_by_path: Mutex<BTreeMap<PathBuf, bool>>,
 }
 
 impl LocalEntries {
@@ -36,7 +36,7 @@ impl LocalEntries {
         LocalEntries {
             current_dir: Some(std::env::current_dir().unwrap_or_default()),
             missing: MissingNames::default(),
-            small_directories: Mutex::default(),
+            is_small_by_path: Mutex::default(),
         }
     }
 
@@ -45,7 +45,7 @@ impl LocalEntries {
         LocalEntries {
             current_dir: None,
             missing: MissingNames::default(),
-            small_directories: Mutex::default(),
+            is_small_by_path: Mutex::default(),
         }
     }
 
@@ -55,7 +55,7 @@ impl LocalEntries {
     }
 
     /// Returns whether any files may be uploaded.
-    pub(super) fn sends_files(&self) -> bool {
+    pub(super) fn uploads_files(&self) -> bool {
         self.current_dir.is_some()
     }
 
@@ -87,7 +87,7 @@ impl LocalEntries {
             return LocalEntry::None;
         }
         let mut cache = self
-            .small_directories
+            .is_small_by_path
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
         if *cache

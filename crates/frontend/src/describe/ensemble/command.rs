@@ -51,22 +51,22 @@ impl ParsedCommand {
                 || is_shell_line(shell_command) && !entries.contains(shell_command)
                 || *shell_command == "{}" && has_command_lines(sources)
         });
-        let original = match shell_command {
+        let given_pattern = match shell_command {
             Some(shell_command) => {
                 CommandPattern::shell_line(shell_command, shell.clone(), sources)
             }
             None => CommandPattern::new(words, sources),
         };
-        let original = if spec.map.is_some() {
-            original
+        let given_pattern = if spec.map.is_some() {
+            given_pattern
         } else {
-            original.with_appended_arguments(sources)
+            given_pattern.with_appended_arguments(sources)
         };
         let has_unused_shell = shell_command.is_none() && !shell.is_default();
         let mut command = ParsedCommand {
-            program: shell_command.map_or_else(|| words[0].clone(), |_| original.first_word()),
-            pattern: original.clone(),
-            given: original,
+            program: shell_command.map_or_else(|| words[0].clone(), |_| given_pattern.first_word()),
+            pattern: given_pattern.clone(),
+            given: given_pattern,
             words: words.to_vec(),
             renamed_files: Vec::new(),
             unsent_program: None,

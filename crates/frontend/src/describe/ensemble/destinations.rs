@@ -27,7 +27,7 @@ impl Ensemble {
         if self.destinations.is_empty() {
             return Ok(Vec::new());
         }
-        let has_several_tasks = self.sources.row_of(2).is_some();
+        let has_several_tasks = self.sources.row_by_number(2).is_some();
         for [name, destination] in self.destinations.iter().filter(|_| has_several_tasks) {
             let value = destination.fill(row);
             // The path differs per task if the destination has a placeholder. It also differs if

@@ -58,7 +58,7 @@ impl Ensemble {
         // file again. It is then uploaded anyway, so stage only small files.
         let bytes_max = match self.sources.width() {
             1 => u64::MAX,
-            _ => REPEATABLE_BYTES_MAX,
+            _ => REUSED_FILE_BYTES_MAX,
         };
         let mut candidates = files.standalone_files();
         candidates.retain(|(name, _)| !shared.iter().any(|input| is_within(name, &input.name)));
@@ -127,9 +127,9 @@ impl DirectInputs {
         let metadata = is_new.then(|| fs::metadata(path).ok())??;
         // Later edits are detected by the file's change time. That fails for a file that changed
         // just now, because a second write in the same clock tick leaves the time as it is.
-        let is_settled = changed_ns(&metadata) / 1_000_000 + TICK_MS < wall_ms() as i64;
+        let is_old_enough = changed_ns(&metadata) / 1_000_000 + TICK_MS < wall_ms() as i64;
         if !metadata.is_file()
-            || !is_settled
+            || !is_old_enough
             || metadata.len() > bytes_max
             || !self.has_space_for(metadata.len())
         {
@@ -194,7 +194,7 @@ const FREE_BYTES_MIN: u64 = 1 << 30;
 /// Maximum total size of the staged copies that wait for their tasks.
 const WAITING_BYTES_MAX: u64 = 8 << 30;
 /// Maximum size of a staged file if later tasks may name it too.
-const REPEATABLE_BYTES_MAX: u64 = 16 << 20;
+const REUSED_FILE_BYTES_MAX: u64 = 16 << 20;
 /// Maximum number of paths in `seen_paths`. Forgetting a path costs one extra copy.
 const SEEN_MAX: usize = 1 << 20;
 /// How far file timestamps may lag behind the clock.

@@ -197,10 +197,11 @@ impl InputOption {
             });
             return vec![PlannedInput { name, source }];
         };
-        let to_input = |(source, rest): (String, String)| PlannedInput {
-            name: explicit_name
-                .as_ref()
-                .map_or_else(|| default_name(&source), |dir| format!("{dir}/{rest}")),
+        let to_input = |(source, relative_path): (String, String)| PlannedInput {
+            name: explicit_name.as_ref().map_or_else(
+                || default_name(&source),
+                |dir| format!("{dir}/{relative_path}"),
+            ),
             source,
         };
         matches.into_iter().map(to_input).collect()
@@ -295,11 +296,11 @@ impl SplitInput {
             path: PathBuf::from(&text),
             source,
         })?;
-        for (path, rest) in paths {
+        for (path, relative_path) in paths {
             if sandbox_files.excluded.covers(&path) {
                 continue;
             }
-            let name = name.as_ref().map(|dir| format!("{dir}/{rest}"));
+            let name = name.as_ref().map(|dir| format!("{dir}/{relative_path}"));
             add_local(sandbox_files, input_files, &path, name.as_deref())?;
         }
         Ok(())

@@ -23,7 +23,7 @@ pub enum TaskDependency {
 
 impl TaskDependency {
     /// Returns the tasks that must succeed.
-    pub fn successes(&self) -> Vec<TaskRange> {
+    pub fn required_predecessors(&self) -> Vec<TaskRange> {
         match self {
             TaskDependency::Common(common) if common.kind == DependencyKind::Succeeded => {
                 vec![(common.first, common.last)]
@@ -107,7 +107,10 @@ impl Ensemble {
 
     /// Returns all predecessors that are required to succeed.
     pub fn predecessors(&self) -> TaskSet {
-        let ranges = self.dependencies.iter().flat_map(TaskDependency::successes);
+        let ranges = self
+            .dependencies
+            .iter()
+            .flat_map(TaskDependency::required_predecessors);
         ranges
             .flat_map(|range| self.skipped_predecessors.absent_in(range))
             .collect()

@@ -49,7 +49,7 @@ impl MapSpec {
         let mut options = self.options.clone();
         EnsembleSpec {
             command: self.command.clone(),
-            filled_texts: vec![options.output_dir.take().unwrap_or_else(|| ".".to_owned())],
+            result_paths: vec![options.output_dir.take().unwrap_or_else(|| ".".to_owned())],
             settings: options.template(hosts, in_place),
             options,
             map: Some(Arc::clone(self)),

@@ -30,7 +30,7 @@ pub(super) fn file_option_values(spec: &EnsembleSpec) -> impl Iterator<Item = &s
         &options.input,
         &options.unpack,
         &options.piece,
-        &spec.filled_texts,
+        &spec.result_paths,
     ];
     let urls = options.url.iter().flat_map(|(name, url)| [name, url]);
     let inputs = inputs.into_iter().flatten().chain(urls).map(String::as_str);

@@ -43,7 +43,7 @@ pub(super) struct PassedFiles {
     ancestors: OutputIndex,
     /// The files that earlier runs downloaded. Loaded only if a predecessor declares a pattern or
     /// `--output .`.
-    earlier_deliveries: Deliveries,
+    earlier_downloads: Deliveries,
     current_dir: PathBuf,
 }
 
@@ -83,7 +83,10 @@ impl Ensemble {
         let (mut unrecorded_tasks, mut in_place_task) = (TaskSet::default(), None);
         for dependency in &self.dependencies {
             let is_common = matches!(dependency, TaskDependency::Common(_));
-            let tasks = dependency.successes().into_iter().flat_map(tasks_of);
+            let tasks = dependency
+                .required_predecessors()
+                .into_iter()
+                .flat_map(tasks_of);
             for task in tasks.filter(|task| !self.skipped_predecessors.contains(*task)) {
                 let Some(recorded_task) = records
                     .find(client, task)?
@@ -111,7 +114,7 @@ impl Ensemble {
                 .chain([&passed.common])
                 .any(|index| !index.patterns.is_empty())
         {
-            passed.earlier_deliveries =
+            passed.earlier_downloads =
                 Deliveries::of_directory(records.state(), &passed.current_dir)?;
         }
         passed.index_writers();
@@ -258,14 +261,14 @@ impl Ensemble {
                 .chain([&passed.ancestors]),
         );
         self.match_words(&indexes, || {
-            self.warn_of_converted(&indexes, row);
+            self.warn_of_stale_inputs(&indexes, row);
             words()
         })
     }
 
     /// Warns if a task will get a stale local file. Files cannot be passed to an option that
     /// renames or unpacks them, or that takes a byte range.
-    fn warn_of_converted(&self, indexes: &[&OutputIndex], row: &Row) {
+    fn warn_of_stale_inputs(&self, indexes: &[&OutputIndex], row: &Row) {
         for path in self
             .inputs
             .iter()
@@ -390,7 +393,7 @@ impl PassedFiles {
     /// Returns whether a recorded run has downloaded the file at this relative path.
     pub(super) fn is_earlier_result(&self, path: &str) -> bool {
         !self
-            .earlier_deliveries
+            .earlier_downloads
             .to(&self.current_dir.join(local_path(path)))
             .is_empty()
     }

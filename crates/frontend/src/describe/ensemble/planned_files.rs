@@ -111,11 +111,11 @@ impl Ensemble {
             let inputs = self.row_plan(&row).into_iter().map(|input| input.source);
             Vec::from_iter(inputs.chain(relative_words(words)))
         };
-        let count = self.sources.unselected_len();
+        let count = self.sources.len_before_selection();
         let numbers = (1..count.min(SAMPLED_ROWS)).chain([count]);
         let sample = Vec::from_iter(
             numbers
-                .filter_map(|number| self.sources.row_of(number))
+                .filter_map(|number| self.sources.row_by_number(number))
                 .map(paths_of),
         );
         let words = self.command_pattern.shared_words();
@@ -250,7 +250,7 @@ impl Ensemble {
 
     /// Iterates over the first `CHECKED_ROWS_MAX` rows, including rows that a resumed run skips.
     pub(super) fn first_rows(&self) -> impl Iterator<Item = Row> {
-        (1..=super::CHECKED_ROWS_MAX).map_while(|number| self.sources.row_of(number))
+        (1..=super::CHECKED_ROWS_MAX).map_while(|number| self.sources.row_by_number(number))
     }
 }
 

@@ -35,7 +35,7 @@ pub struct EnsembleSpec {
     /// A table whose rows each become a task.
     pub from_csv: Option<String>,
     /// The output directory, followed by any other paths to which results are written.
-    pub filled_texts: Vec<String>,
+    pub result_paths: Vec<String>,
     /// Resource and time options whose values differ per task, as in `--cores {threads}`. They
     /// override `settings`.
     pub row_options: Vec<(RowOption, String)>,

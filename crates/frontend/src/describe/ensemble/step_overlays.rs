@@ -154,12 +154,12 @@ impl StepTask {
 
     /// Returns whether the output `name` may put files in `directory`.
     fn may_write_to(&self, name: &str, directory: &str) -> bool {
-        let fixed_part = if is_pattern(name) {
+        let literal_prefix = if is_pattern(name) {
             PathPattern::new(name).base()
         } else {
             name.to_owned()
         };
-        let path = join(&self.output_dir, &fixed_part);
+        let path = join(&self.output_dir, &literal_prefix);
         // For the directory `a/b`, the output `a/b/x` lies inside it. The outputs `a` and `a/**`
         // start above it, but may descend into it.
         let may_descend =

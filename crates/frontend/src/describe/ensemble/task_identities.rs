@@ -14,7 +14,7 @@ use serde::Serialize;
 use super::{Ensemble, EnsembleSpec, escape_pattern, name_arguments};
 use crate::describe::arguments::{PlaceholderText, Row};
 use crate::describe::sandbox_path::local_path;
-use crate::describe::task_options::{PassedVariables, select_variables};
+use crate::describe::task_options::{InheritedVariables, select_variables};
 
 /// Computes the identities of the tasks of one command, an *ensemble*.
 #[derive(Debug)]
@@ -35,10 +35,10 @@ impl TaskIdentities {
     /// do not, because their identity includes their number.
     pub const REORDERABLE_TASKS_MAX: u64 = 1_000_000;
 
-    /// Prepares to compute identities. `spec.filled_texts` holds the output directory, followed by
+    /// Prepares to compute identities. `spec.result_paths` holds the output directory, followed by
     /// any other result paths.
     pub fn new(spec: &EnsembleSpec, ensemble: &Ensemble) -> TaskIdentities {
-        let mut variables = select_variables(&spec.options.env, PassedVariables::None);
+        let mut variables = select_variables(&spec.options.env, InheritedVariables::None);
         variables.sort_by(|a, b| a.0.cmp(&b.0));
         let parse = |(name, value): (String, String)| (name, ensemble.parse_placeholders(&value));
         let has_outputs = !ensemble.outputs.is_empty() && ensemble.in_place().is_none();
@@ -50,7 +50,7 @@ impl TaskIdentities {
             .map(|(_, path)| path);
         // Skip the first text, the output directory, if it is unused or Muster generated its name.
         let result_paths = spec
-            .filled_texts
+            .result_paths
             .iter()
             .skip(usize::from(!has_outputs || is_generated))
             .chain(renamed);
@@ -81,7 +81,10 @@ impl TaskIdentities {
     }
 
     fn digest_of_task(&self, ensemble: &Ensemble, number: u64) -> u64 {
-        let row = ensemble.sources.row_of(number).unwrap_or_else(Row::empty);
+        let row = ensemble
+            .sources
+            .row_by_number(number)
+            .unwrap_or_else(Row::empty);
         let has_files = !(ensemble.inputs.is_empty()
             && ensemble.outputs.is_empty()
             && self.result_paths.is_empty());

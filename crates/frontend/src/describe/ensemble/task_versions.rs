@@ -57,12 +57,12 @@ impl TaskVersions {
     /// is `None`. Inputs in a site's storage get their fingerprints later, from
     /// [`Ensemble::add_site_digests`].
     pub fn read(&mut self, ensemble: &Ensemble, position: Option<u64>) -> FileSet {
-        let mut set = self.find(ensemble, position);
-        self.add_fingerprints(ensemble, &mut set);
+        let mut file_set = self.find(ensemble, position);
+        self.add_fingerprints(ensemble, &mut file_set);
         if position.is_none() {
             for (name, value) in ensemble.exported_values() {
                 let (path, fingerprint) = (name.clone(), short_digest(&value.as_encoded_bytes()));
-                set.inputs.insert(
+                file_set.inputs.insert(
                     name,
                     InputState {
                         path,
@@ -72,7 +72,7 @@ impl TaskVersions {
                 );
             }
         }
-        set
+        file_set
     }
 
     /// Like `read` for several tasks, hashing files in parallel. Adds their digests to `digests`,
@@ -80,17 +80,17 @@ impl TaskVersions {
     pub(crate) fn read_rows(
         &mut self,
         ensemble: &Ensemble,
-        rows: &[u64],
+        positions: &[u64],
         digests: &mut fingerprint::HashedFiles,
     ) -> Vec<FileSet> {
-        let mut sets =
-            parallel_files::map_rows(rows, |position| self.find(ensemble, Some(*position)));
+        let mut file_sets =
+            parallel_files::map_rows(positions, |position| self.find(ensemble, Some(*position)));
         if self.cache.len() >= CACHED_FINGERPRINTS_MAX {
             self.cache.clear();
         }
-        let paths = sets
+        let paths = file_sets
             .iter()
-            .flat_map(|set| set.inputs.values())
+            .flat_map(|file_set| file_set.inputs.values())
             .map(|input| &input.path);
         let uncached_paths = Vec::from_iter(BTreeSet::from_iter(
             paths.filter(|path| !self.cache.contains_key(*path)),
@@ -104,13 +104,14 @@ impl TaskVersions {
                 digests.insert(local_path(path), (stamp, digest));
             }
         }
-        sets.iter_mut()
-            .for_each(|set| self.add_fingerprints(ensemble, set));
-        sets
+        file_sets
+            .iter_mut()
+            .for_each(|file_set| self.add_fingerprints(ensemble, file_set));
+        file_sets
     }
 
-    fn add_fingerprints(&mut self, ensemble: &Ensemble, set: &mut FileSet) {
-        for state in set.inputs.values_mut() {
+    fn add_fingerprints(&mut self, ensemble: &Ensemble, file_set: &mut FileSet) {
+        for state in file_set.inputs.values_mut() {
             state.fingerprint = self.fingerprint(state, &ensemble.excluded_paths);
         }
     }
@@ -118,10 +119,10 @@ impl TaskVersions {
     /// Like [`TaskVersions::read`], but leaves the fingerprints zero.
     fn find(&self, ensemble: &Ensemble, position: Option<u64>) -> FileSet {
         let row = ensemble.row_at(position);
-        let mut set = FileSet::default();
+        let mut file_set = FileSet::default();
         let mut add = |name: String, path: &str, is_in_place, is_declared| {
             let path = self.start.recorded_text(path);
-            set.inputs.insert(
+            file_set.inputs.insert(
                 name,
                 InputState {
                     path,
@@ -141,14 +142,14 @@ impl TaskVersions {
         {
             // A missing path has no fingerprint, so record only its name.
             if !local_path(&word).exists() {
-                set.named.push(self.start.recorded_text(&word));
+                file_set.named.push(self.start.recorded_text(&word));
             } else if !self.encloses_work_dirs(&word) {
                 // Used in place, and not declared with `--input`.
                 add(word.clone(), &word, true, false);
             }
         }
-        for (name, (path, is_sent)) in self.sources(ensemble, position) {
-            add(name, &path, !is_sent, false);
+        for (name, (path, is_uploaded)) in self.sources(ensemble, position) {
+            add(name, &path, !is_uploaded, false);
         }
         let empty = Row::empty();
         let row_or_empty = row.as_ref().unwrap_or(&empty);
@@ -164,13 +165,14 @@ impl TaskVersions {
         }
         for output in ensemble.in_place().iter().flat_map(|_| &ensemble.outputs) {
             if output.name.has_placeholders() == position.is_some() {
-                set.named
+                file_set
+                    .named
                     .push(self.start.recorded_text(
                         &output.name.fill_with(row_or_empty, super::escape_pattern),
                     ));
             }
         }
-        set
+        file_set
     }
 
     /// Returns the paths of the shared inputs, and of the inputs of the first `CHECKED_ROWS_MAX`
@@ -284,7 +286,7 @@ impl TaskVersions {
             },
             &|name| excluded.excludes_entry(&input.path, name),
         );
-        if scan.is_cut {
+        if scan.is_truncated {
             return fingerprint::UNCOMPARED;
         }
         let listing = Listing::from_iter(scan.files.into_iter().map(|(name, metadata)| {

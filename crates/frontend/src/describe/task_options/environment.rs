@@ -6,7 +6,7 @@ use muster_proto::os_text;
 
 /// Which variables tasks inherit without an explicit `--env`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PassedVariables {
+pub enum InheritedVariables {
     None,
     /// All variables except those that describe this process's location and resources, such as
     /// `PWD` and `CUDA_VISIBLE_DEVICES`. A task gets its own values for these.
@@ -17,27 +17,30 @@ pub enum PassedVariables {
 
 /// Returns the inherited variables, followed by the variables that the `--env` values in `options`
 /// name (`NAME=VALUE`, `NAME`, `PREFIX*`). Later entries override earlier entries.
-pub fn select_variables(options: &[String], passed: PassedVariables) -> Vec<(String, String)> {
+pub fn select_variables(
+    options: &[String],
+    inherited: InheritedVariables,
+) -> Vec<(String, String)> {
     let environment = env::vars_os().map(|(name, value)| {
         let text = |text: &std::ffi::OsStr| os_text::encode(text.as_encoded_bytes()).into_owned();
         (text(&name), text(&value))
     });
-    select(options, passed, &environment.collect::<Vec<_>>())
+    select(options, inherited, &environment.collect::<Vec<_>>())
 }
 
 fn select(
     options: &[String],
-    passed: PassedVariables,
+    inherited: InheritedVariables,
     environment: &[(String, String)],
 ) -> Vec<(String, String)> {
-    let is_passed = |name: &str| match passed {
-        PassedVariables::None => false,
-        PassedVariables::AllButOwn => !is_process_specific(name),
-        PassedVariables::All => true,
+    let is_inherited = |name: &str| match inherited {
+        InheritedVariables::None => false,
+        InheritedVariables::AllButOwn => !is_process_specific(name),
+        InheritedVariables::All => true,
     };
     let mut selected: Vec<(String, String)> = environment
         .iter()
-        .filter(|(name, _)| is_passed(name))
+        .filter(|(name, _)| is_inherited(name))
         .cloned()
         .collect();
     let mut set = |name: &str, value: &str| {
@@ -112,23 +115,23 @@ mod tests {
             pair("MKL_NUM_THREADS", "64"),
             pair("LANG", "C"),
         ];
-        let names = |options: &[&str], passed| {
+        let names = |options: &[&str], inherited| {
             let options: Vec<String> = options.iter().map(|text| (*text).to_owned()).collect();
-            let selected = select(&options, passed, &environment);
+            let selected = select(&options, inherited, &environment);
             selected
                 .iter()
                 .map(|(name, value)| format!("{name}={value}"))
                 .collect::<Vec<_>>()
                 .join(" ")
         };
-        let none = PassedVariables::None;
+        let none = InheritedVariables::None;
         assert_eq!(names(&["A=b=c", "LANG", "NONE"], none), "A=b=c LANG=C");
         assert_eq!(names(&["PYTHON*"], none), "PYTHONPATH=lib PYTHONHASHSEED=0");
         assert_eq!(names(&["*PATH", "PYTHONPATH=x"], none), "PYTHONPATH=x");
         assert_eq!(
-            names(&["LANG=de"], PassedVariables::AllButOwn),
+            names(&["LANG=de"], InheritedVariables::AllButOwn),
             "PYTHONPATH=lib PYTHONHASHSEED=0 LANG=de"
         );
-        assert_eq!(names(&[], PassedVariables::All).split(' ').count(), 6);
+        assert_eq!(names(&[], InheritedVariables::All).split(' ').count(), 6);
     }
 }

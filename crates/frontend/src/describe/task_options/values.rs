@@ -117,8 +117,8 @@ pub fn parse_resource(text: &str) -> Result<(String, u32), String> {
 }
 
 /// Checks the limit on the number of named resources per task, worker or project.
-pub fn check_counted(counted: &Counted) -> Result<(), String> {
-    counted
+pub fn check_counted(resources: &Counted) -> Result<(), String> {
+    resources
         .is_within()
         .then_some(())
         .ok_or_else(|| format!("the limit is {COUNTED_MAX} resource names"))

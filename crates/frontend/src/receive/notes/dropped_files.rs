@@ -14,7 +14,7 @@ use super::{Occurrences, Syntax};
 
 /// The discarded files of one command's tasks.
 #[derive(Debug, Default)]
-pub(super) struct DroppedFiles {
+pub(super) struct DiscardedFiles {
     files: Occurrences,
     /// The suggested patterns. For example, `out/*/*.csv` has the key `(2, "*.csv")`, where 2 is
     /// the directory depth, and the value `["out", "*"]`.
@@ -23,7 +23,7 @@ pub(super) struct DroppedFiles {
     has_same_name: bool,
     /// Whether a later task needed a pattern that the first task did not, for example `*.png` in
     /// addition to `*.csv`. The warning about the first task was then incomplete.
-    has_other_kinds: bool,
+    has_later_patterns: bool,
 }
 
 /// Returns the warning for the first task whose files were discarded.
@@ -52,12 +52,12 @@ pub fn warn_of_discarded(
         ),
         Syntax::Python => r#"To keep all files, use in_place=True or output=".""#.to_owned(),
         Syntax::CommandLine => {
-            let mut dropped = DroppedFiles::default();
-            dropped.add(run_result);
-            dropped.generalize(arguments);
+            let mut discarded = DiscardedFiles::default();
+            discarded.add(run_result);
+            discarded.generalize(arguments);
             format!(
                 "To keep all files, use --in-place or --output .\n   To keep only these, {}",
-                dropped.remedy(syntax)
+                discarded.remedy(syntax)
             )
         }
     };
@@ -67,16 +67,16 @@ pub fn warn_of_discarded(
     ))
 }
 
-impl DroppedFiles {
+impl DiscardedFiles {
     pub(super) fn add(&mut self, run_result: &RunResult) {
-        let undeclared = run_result.dropped_names(DropReason::Unnamed);
-        let names: Vec<String> = undeclared.map(|name| name.as_str().to_owned()).collect();
+        let discarded = run_result.dropped_names(DropReason::Unnamed);
+        let names: Vec<String> = discarded.map(|name| name.as_str().to_owned()).collect();
         if names.is_empty() {
             return;
         }
         let patterns_before = self.patterns.len();
         names.iter().for_each(|name| self.widen_patterns(name));
-        self.has_other_kinds |= self.files.tasks > 0 && self.patterns.len() > patterns_before;
+        self.has_later_patterns |= self.files.tasks > 0 && self.patterns.len() > patterns_before;
         self.has_same_name |= names.iter().any(|name| self.files.names.contains(name));
         self.files.add(names);
     }
@@ -142,7 +142,7 @@ impl DroppedFiles {
     pub(super) fn describe(&self, syntax: Syntax) -> Option<String> {
         // Always return the note for Python, because it becomes a `UserWarning`, the only form that
         // a script can catch.
-        (self.has_other_kinds || syntax == Syntax::Python && self.files.tasks > 0).then(|| {
+        (self.has_later_patterns || syntax == Syntax::Python && self.files.tasks > 0).then(|| {
             format!(
                 "{} wrote undeclared files: {}; to keep all of them, {}",
                 self.files.tasks(),

@@ -71,13 +71,10 @@ impl RelatedFiles {
                 // A file is likely to be needed if it has an index extension, or extends the name
                 // of a shared input file, as `ref.fa.x` extends `ref.fa`.
                 let is_likely = is_index || adds_extension && stat.is_some() && is_shared;
-                let is_companion = is_likely || adds_extension && stat.is_none() && is_prefix(word);
+                let is_related = is_likely || adds_extension && stat.is_none() && is_prefix(word);
                 let is_irrelevant =
                     is_program && SOURCE_EXTENSIONS.contains(&suffix) || is_leftover(suffix);
-                if is_companion
-                    && !is_irrelevant
-                    && !is_declared(&path)
-                    && seen.insert(path.clone())
+                if is_related && !is_irrelevant && !is_declared(&path) && seen.insert(path.clone())
                 {
                     let files = if is_likely && is_shared {
                         &mut related.always_reported

@@ -14,9 +14,8 @@ pub(super) struct UnsentFiles {
     /// Cached listings, keyed by the directory from which tasks were submitted.
     listings: BTreeMap<String, Listings>,
     files: Occurrences,
-    /// Directories that exist locally but not in the *sandbox*, where the task runs. For example, a
-    /// task failed to open `out/a.txt`, and only `out` exists locally. The task was probably trying
-    /// to create the file.
+    /// Local directories in which a task tried to create a file. For example, writing `out/a.txt`
+    /// fails because the directory `out` was not uploaded.
     directories: Occurrences,
 }
 
@@ -33,21 +32,22 @@ impl UnsentFiles {
             .iter()
             .flat_map(|mention| mention.local_paths(listings));
         let mut paths = Vec::from_iter(found.collect::<BTreeSet<String>>());
-        let absent_paths = mentions
+        let locally_absent = mentions
             .iter()
             .filter(|mention| mention.is_delimited && mention.text.contains(['.', '/']));
-        let absent_paths = absent_paths.filter(|mention| listings.metadata(mention.text).is_none());
-        let absent_paths =
-            Vec::from_iter(absent_paths.map(|mention| mention.text.trim_start_matches("./")));
-        if !absent_paths.is_empty() {
+        let locally_absent =
+            locally_absent.filter(|mention| listings.metadata(mention.text).is_none());
+        let locally_absent =
+            Vec::from_iter(locally_absent.map(|mention| mention.text.trim_start_matches("./")));
+        if !locally_absent.is_empty() {
             paths.extend(find_next_to_inputs(
                 &task.outside_inputs(),
-                &absent_paths,
+                &locally_absent,
                 listings,
             ));
         }
         // If no local file was found, look for local parent directories of the missing paths.
-        let parents = absent_paths
+        let parents = locally_absent
             .iter()
             .filter_map(|path| Some(path.rsplit_once('/')?.0));
         let parents =

@@ -25,14 +25,14 @@ use crate::submit::submit_ensemble::join_blocking;
 /// the matching tasks, keyed by their position in `ensemble`, and the set of unmatched tasks.
 pub(crate) async fn find_open_tasks(
     client: &Client,
-    name: &str,
+    master_name: &str,
     job_log: &Path,
     ensemble: &Arc<Ensemble>,
 ) -> Result<(BTreeMap<u64, TaskId>, TaskSet), CommandError> {
     let Some(key) = submit_key(job_log) else {
         return Ok(Default::default());
     };
-    let resume_file_tasks = ResumeFile::open(name, job_log)?
+    let resume_file_tasks = ResumeFile::open(master_name, job_log)?
         .find(client, ensemble)
         .await?;
     let mut matched = BTreeMap::from_iter(
@@ -62,7 +62,7 @@ pub(crate) async fn find_open_tasks(
         // A row is a task's index in the argument list, counted from 0. Task numbers start at 1.
         for rows in row_ranges {
             let Some(position) = ensemble
-                .place_of(rows.row + 1)
+                .position_of(rows.row + 1)
                 .filter(|_| unmatched.contains(rows.first))
             else {
                 continue;

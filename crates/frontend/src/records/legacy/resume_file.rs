@@ -71,7 +71,7 @@ impl ResumeFile {
             let page = client.list_tasks(from, *last).await?.unwrap_or_default();
             next = page.last().map(|record| TaskId(record.task.0 + 1));
             matches.extend(page.iter().filter_map(|record| {
-                let position = ensemble.place_of(*undelivered.get(&record.task)?)?;
+                let position = ensemble.position_of(*undelivered.get(&record.task)?)?;
                 // Compare the command lines, because the user may have edited the command since.
                 record
                     .has_command(&ensemble.command_of(position))

@@ -40,7 +40,7 @@ impl<'a> SubmitHistory<'a> {
             .extract_if(.., |index| index.master == numbering.master)
             .next();
         let current = current.map_or_else(|| SubmittedTasks::read(numbering.master), Ok)?;
-        former.retain(|index| !index.parts.is_empty());
+        former.retain(|index| !index.submit_ranges.is_empty());
         Ok(SubmitHistory {
             numbering,
             current,
@@ -55,38 +55,47 @@ impl<'a> SubmitHistory<'a> {
     /// 3 to the new master. The result is then 4 to 10, until that loss has been reported.
     pub fn lost(&self) -> TaskSet {
         let (latest, earlier) = self.latest_and_earlier();
-        let parts = self.current.parts.values();
-        let kept: TaskSet = parts.flat_map(|part| part.kept(self.numbering)).collect();
+        let submit_ranges = self.current.submit_ranges.values();
+        let surviving: TaskSet = submit_ranges
+            .flat_map(|submit_range| submit_range.surviving(self.numbering))
+            .collect();
         let unreported = earlier.iter().flat_map(|tasks| {
-            let parts = tasks.parts.values();
-            parts.flat_map(|part| tasks.unreported_losses(part, self.numbering))
+            let submit_ranges = tasks.submit_ranges.values();
+            submit_ranges
+                .flat_map(|submit_range| tasks.unreported_losses(submit_range, self.numbering))
         });
-        let submitted = latest.parts.values().map(|part| part.range);
+        let submitted = latest
+            .submit_ranges
+            .values()
+            .map(|submit_range| submit_range.range);
         submitted
             .chain(unreported)
-            .flat_map(|range| kept.absent_in(range))
+            .flat_map(|range| surviving.absent_in(range))
             .collect()
     }
 
     /// Returns the lost tasks in `category`.
     pub fn lost_of_category(&self, category: &str) -> TaskSet {
-        let is_in_category = |part: &&SubmitRange| part.description.category == category;
-        let parts = self
+        let is_in_category =
+            |submit_range: &&SubmitRange| submit_range.description.category == category;
+        let submit_ranges = self
             .latest_and_earlier()
             .0
-            .parts
+            .submit_ranges
             .values()
             .filter(is_in_category);
-        parts.flat_map(|part| part.lost(self.numbering)).collect()
+        submit_ranges
+            .flat_map(|submit_range| submit_range.lost(self.numbering))
+            .collect()
     }
 
     /// Returns the lost tasks that no command has reported yet, and marks them as reported.
     pub fn take_unreported_losses(&self) -> UnreportedLosses {
         let take = |tasks: &SubmittedTasks, lost: &mut TaskSet| {
-            for part in tasks.parts.values() {
-                let unreported = tasks.unreported_losses(part, self.numbering);
+            for submit_range in tasks.submit_ranges.values() {
+                let unreported = tasks.unreported_losses(submit_range, self.numbering);
                 lost.extend(unreported.iter().copied());
-                tasks.append_reported(part.incarnation, unreported);
+                tasks.append_reported(submit_range.incarnation, unreported);
             }
         };
         let (latest, earlier) = self.latest_and_earlier();
@@ -101,10 +110,12 @@ impl<'a> SubmitHistory<'a> {
     /// Records that the loss of these tasks has been reported to the user.
     pub fn mark_loss_reported(&self, task_ids: &TaskSet) {
         for tasks in self.former.iter().chain([&self.current]) {
-            for part in tasks.parts.values() {
-                let lost = tasks.unreported_losses(part, self.numbering).into_iter();
+            for submit_range in tasks.submit_ranges.values() {
+                let lost = tasks
+                    .unreported_losses(submit_range, self.numbering)
+                    .into_iter();
                 let reported = lost.flat_map(|range| task_ids.present_in(range));
-                tasks.append_reported(part.incarnation, reported.collect());
+                tasks.append_reported(submit_range.incarnation, reported.collect());
             }
         }
     }
@@ -114,7 +125,7 @@ impl<'a> SubmitHistory<'a> {
     /// since the project was recreated.
     fn latest_and_earlier(&self) -> (&SubmittedTasks, &[SubmittedTasks]) {
         match self.former.split_first() {
-            Some(split) if self.current.parts.is_empty() => split,
+            Some(split) if self.current.submit_ranges.is_empty() => split,
             Some(_) | None => (&self.current, &self.former),
         }
     }

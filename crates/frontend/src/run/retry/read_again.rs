@@ -74,12 +74,12 @@ impl Retry<'_> {
                 self.client,
                 ensemble.dependencies().to_vec(),
                 replaced.clone(),
-                &self.superseded,
+                &self.replaced_predecessors,
             );
             ensemble.set_dependencies(self.runtime.block_on(latest)?)?;
             // Reload the index, because this retry may just have resubmitted predecessors.
             records.submitted = SubmittedTasks::read(self.client.master_id())?;
-            ensemble.skip_predecessors(self.superseded.clone());
+            ensemble.skip_predecessors(self.replaced_predecessors.clone());
             ensemble.find_passed_files(self.client, &mut records)?;
             ensemble.find_saved_files()?;
         }

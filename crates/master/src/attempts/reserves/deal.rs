@@ -1,7 +1,7 @@
 //! Journals changes to the reserves and sends them to the sites, once per tick.
 //!
 //! A *reserve* is a set of waiting tasks, called *entries*, that a site may start while the master
-//! is unreachable. A site asks for a reserve by sending an `offer`. The master answers whether the
+//! is unreachable. A site asks for a reserve by sending an `requested`. The master answers whether the
 //! reserve is enabled, and remembers that answer in `sent_enabled`.
 
 use std::sync::Arc;
@@ -39,7 +39,7 @@ impl Attempts {
         if reserves
             .sites
             .values()
-            .any(|site| site.offer.is_some() || site.sent_enabled == Some(true))
+            .any(|site| site.requested.is_some() || site.sent_enabled == Some(true))
         {
             reserves.update_enabled_sites(journal, &sched.drained_names(), out);
         }
@@ -94,14 +94,15 @@ impl Attempts {
             // The entry uses up an attempt number, but may never run. Count it in `returned`
             // (attempts that never started) until the site reports that it has started the task.
             leases.tasks.or_default(task).returned += 1;
-            let assigned = leases.assigned(variants, attempt, state.open.get(&task)?);
+            let assigned = leases.build_assigned(variants, attempt, state.open.get(&task)?);
             // Find the task's template (the settings that it shares with other tasks). It is either
             // in the journal, or a variant: a copy that the master has adjusted.
-            let submitted = state
+            let journaled_template = state
                 .templates
                 .get(&assigned.template)
                 .map(|shared| &shared.template);
-            let template = Arc::clone(submitted.or_else(|| variants.get(assigned.template))?);
+            let template =
+                Arc::clone(journaled_template.or_else(|| variants.get(assigned.template))?);
             Some((assigned, template))
         });
         for added in ReserveBatch::cut(entries) {
@@ -133,18 +134,18 @@ impl Attempts {
 impl Leases {
     /// Journals the removed entries, and sends the sites their withdrawals and new failure counts.
     fn send_withdrawals(&mut self, journal: &mut MasterJournal, out: &mut Vec<Effect>) {
-        let mut ended = Vec::from_iter(std::mem::take(&mut self.reserves.entries_to_remove));
+        let mut removed = Vec::from_iter(std::mem::take(&mut self.reserves.entries_to_remove));
         // Skip finished tasks, because recording an outcome already removes the entry.
-        ended.retain(|task| journal.state().reserves.get(*task).is_some());
-        for task in &ended {
+        removed.retain(|task| journal.state().reserves.get(*task).is_some());
+        for task in &removed {
             self.sched
                 .set_reserve_hint(journal.state().key(*task), None);
         }
-        for tasks in ended.chunks(BATCH_MAX) {
+        for tasks in removed.chunks(BATCH_MAX) {
             journal.record(MasterEvent::Unreserved(tasks.to_vec()), out);
         }
         for site in self.reserves.sites.values_mut() {
-            let withdrawn = std::mem::take(&mut site.withdrawn);
+            let withdrawn = std::mem::take(&mut site.pending_withdrawals);
             // A site that has reported a lost run waits for a confirmation. Any update serves as
             // the confirmation, so send an empty update if there is nothing to withdraw.
             let needs_empty_frame =
@@ -189,14 +190,13 @@ impl Reserves {
     fn update_enabled_sites(
         &mut self,
         journal: &MasterJournal,
-        drained: &[String],
+        drained_names: &[String],
         out: &mut Vec<Effect>,
     ) {
-        let enabled_flags = Vec::from_iter(
-            self.sites
-                .iter()
-                .map(|(foreman, site)| self.disabled_reason(foreman, site, drained).is_none()),
-        );
+        let enabled_flags =
+            Vec::from_iter(self.sites.iter().map(|(foreman, site)| {
+                self.disabled_reason(foreman, site, drained_names).is_none()
+            }));
         for ((foreman, site), is_enabled) in self.sites.iter_mut().zip(enabled_flags) {
             // A master that is about to stop sets `suspended_until` and asks each site to empty its
             // reserve. Remove the site's entries once the site has done so, or once the master is
@@ -217,7 +217,7 @@ impl Reserves {
             // Skip a foreman that has never asked for a reserve, because its release may not know
             // this frame.
             if let Some((_, link)) = site.connection
-                && (site.offer.is_some() || site.sent_enabled.is_some())
+                && (site.requested.is_some() || site.sent_enabled.is_some())
                 && site.sent_enabled.replace(is_enabled) != Some(is_enabled)
             {
                 send_update(

@@ -62,14 +62,14 @@ struct SitePlan<'a> {
     /// (index 1) are summed separately, because they run side by side.
     planned_work: [Span; 2],
     /// The planned work for each submitter.
-    by_person: BTreeMap<Option<&'a str>, Span>,
+    work_by_submitter: BTreeMap<Option<&'a str>, Span>,
     tasks: u64,
     /// Whether the run time of any planned task is a guess.
     has_unmeasured: bool,
     lacks_space: bool,
     templates: BTreeSet<TemplateId>,
     /// Templates whose inputs exceed the remaining space.
-    oversized: BTreeSet<TemplateId>,
+    oversized_templates: BTreeSet<TemplateId>,
     /// The size of the planned task descriptions and templates, without their input files.
     description_bytes: usize,
     inputs: HashSet<Digest>,
@@ -102,14 +102,14 @@ impl<'a> Planner<'a> {
                 foreman,
                 child,
                 link,
-                offer: site.offer.as_ref()?,
+                offer: site.requested.as_ref()?,
                 planned_work: [Span::ZERO; 2],
-                by_person: BTreeMap::new(),
+                work_by_submitter: BTreeMap::new(),
                 tasks: 0,
                 has_unmeasured: false,
                 lacks_space: false,
                 templates: BTreeSet::new(),
-                oversized: BTreeSet::new(),
+                oversized_templates: BTreeSet::new(),
                 description_bytes: 0,
                 inputs: HashSet::new(),
                 input_bytes: 0,
@@ -127,28 +127,28 @@ impl<'a> Planner<'a> {
 
     /// Plans all reserves. Costs O(reserved tasks x sites).
     pub fn plan(mut self) -> Plan {
-        let table = &self.state.reserves;
-        let held_by_absent = table
+        let entries = &self.state.reserves;
+        let at_unplanned_sites = entries
             .iter()
             .filter(|(_, entry)| self.index_of(&entry.holder).is_none())
             .count();
         let (mut plan, mut kept, mut added_count) = (Plan::default(), HashSet::new(), 0);
-        let mut fits_by_class = BTreeMap::new();
+        let mut sites_by_class = BTreeMap::new();
         let mut walk = QueueWalk::new(&self.leases.sched);
         while plan.examined_count < EXAMINED_MAX
-            && held_by_absent + kept.len() + added_count < RESERVED_TASKS_MAX
+            && at_unplanned_sites + kept.len() + added_count < RESERVED_TASKS_MAX
             && let Some((key, class)) = walk.next()
         {
             // Limit the growth per plan, so that little effort is wasted if tasks finish as fast as
             // they are reserved.
-            if added_count >= ADDED_MIN.max(table.len())
-                && table.len() + added_count < RESERVED_TASKS_MAX
+            if added_count >= GROWTH_LIMIT_MIN.max(entries.len())
+                && entries.len() + added_count < RESERVED_TASKS_MAX
             {
                 plan.is_partial = true;
                 break;
             }
             plan.examined_count += 1;
-            let holder = match table
+            let holder = match entries
                 .get(key.task)
                 .map(|entry| self.index_of(&entry.holder))
             {
@@ -157,10 +157,10 @@ impl<'a> Planner<'a> {
                 Some(None) => continue,
                 holder => holder.flatten(),
             };
-            let fits: &Vec<ClassAtSite> = fits_by_class
+            let eligible: &Vec<ClassAtSite> = sites_by_class
                 .entry(class)
-                .or_insert_with(|| self.fits_of(class));
-            match self.choose_site(key.task, holder, fits) {
+                .or_insert_with(|| self.eligible_sites(class));
+            match self.choose_site(key.task, holder, eligible) {
                 Some(site) if Some(site) == holder => drop(kept.insert(key.task)),
                 Some(site) => {
                     added_count += 1;
@@ -168,7 +168,9 @@ impl<'a> Planner<'a> {
                     self.sites[site].added.push(key.task);
                 }
                 None if holder.is_none()
-                    && fits.iter().all(|fit| self.sites[fit.site].is_full(fit)) =>
+                    && eligible
+                        .iter()
+                        .all(|at_site| self.sites[at_site.site].is_full(at_site)) =>
                 {
                     walk.skip_class(class)
                 }
@@ -176,7 +178,7 @@ impl<'a> Planner<'a> {
             }
         }
         if !plan.is_partial {
-            let surplus = table.iter().filter(|(task, entry)| {
+            let surplus = entries.iter().filter(|(task, entry)| {
                 !kept.contains(task) && self.index_of(&entry.holder).is_some()
             });
             plan.withdrawn = surplus.map(|(task, _)| task).collect();
@@ -194,18 +196,18 @@ impl<'a> Planner<'a> {
     }
 
     /// Returns the sites that may run the tasks of `class` while the master is unreachable.
-    fn fits_of(&self, class: ClassId) -> Vec<ClassAtSite> {
+    fn eligible_sites(&self, class: ClassId) -> Vec<ClassAtSite> {
         let Leases {
             sched, children, ..
         } = self.leases;
-        let Some(tasks) = sched.describe_reservable(class) else {
+        let Some(needs) = sched.describe_reservable(class) else {
             return Vec::new();
         };
-        let fit = |(index, site): (usize, &SitePlan<'_>)| {
-            let has_features = tasks.features.is_empty()
+        let describe_site = |(index, site): (usize, &SitePlan<'_>)| {
+            let has_features = needs.features.is_empty()
                 || children.featured_workers().any(|(child, worker)| {
                     child == site.child
-                        && tasks
+                        && needs
                             .features
                             .split(' ')
                             .all(|feature| worker.features.contains(feature))
@@ -213,17 +215,17 @@ impl<'a> Planner<'a> {
             let (worker_slots, pool_slots) = sched.reserve_slots(class, site.child, site.offer);
             let slots = u64::max(
                 if has_features { worker_slots } else { 0 },
-                if self.pools.refuses(site.link, &tasks) {
+                if self.pools.refuses(site.link, &needs) {
                     0
                 } else {
                     pool_slots
                 },
             );
             let (measured, span) = (sched.reserve_run_time(class, site.child), site.offer.span);
-            (slots > 0 && site.offer.people.allow_person(tasks.submitter.as_deref())).then(|| {
+            (slots > 0 && site.offer.people.allow_person(needs.submitter.as_deref())).then(|| {
                 ClassAtSite {
                     site: index,
-                    lane: (tasks.resources.gpus > 0).into(),
+                    lane: (needs.resources.gpus > 0).into(),
                     // Cap the run time at the reserve's duration, so that each slot gets one task even
                     // if the task runs longer.
                     run_time: measured.map_or(
@@ -235,7 +237,11 @@ impl<'a> Planner<'a> {
                 }
             })
         };
-        self.sites.iter().enumerate().filter_map(fit).collect()
+        self.sites
+            .iter()
+            .enumerate()
+            .filter_map(describe_site)
+            .collect()
     }
 
     /// Chooses a site for a task and adds the task to that site's plan. Returns the site's index.
@@ -243,7 +249,7 @@ impl<'a> Planner<'a> {
         &mut self,
         task: TaskId,
         holder: Option<usize>,
-        fits: &[ClassAtSite],
+        eligible: &[ClassAtSite],
     ) -> Option<usize> {
         let (template, open_task) = self.state.task_with_template(task)?;
         let weight = *self
@@ -265,37 +271,38 @@ impl<'a> Planner<'a> {
             150
         };
         let mut candidates = Vec::new();
-        for fit in fits {
-            let site = &mut self.sites[fit.site];
+        for at_site in eligible {
+            let site = &mut self.sites[at_site.site];
 
-            let may_keep = Some(fit.site) == holder
-                && site.planned_work[fit.lane].0 < site.offer.span.0 * keep_limit_percent / 100;
-            if (may_keep || !site.is_full(fit))
+            let may_keep = Some(at_site.site) == holder
+                && site.planned_work[at_site.lane].0 < site.offer.span.0 * keep_limit_percent / 100;
+            if (may_keep || !site.is_full(at_site))
                 && !reads_other_site(self.state, open_task, site.foreman)
                 && site.has_space(template, open_task)
             {
-                candidates.push((site.planned_work[fit.lane], fit));
+                candidates.push((site.planned_work[at_site.lane], at_site));
             }
         }
         let least_work = candidates.iter().map(|(work, _)| work.0).min()?;
         // Drop the sites with more than 1.5 times the least work, plus one task's run time.
-        candidates.retain(|(work, fit)| work.0 <= least_work + least_work / 2 + fit.run_time.0);
+        candidates
+            .retain(|(work, at_site)| work.0 <= least_work + least_work / 2 + at_site.run_time.0);
         // Prefer the holder, then the site that lacks the fewest input bytes, then a site with
         // nearly the least work.
-        let (_, fit) = candidates.into_iter().min_by_key(|(work, fit)| {
-            let site = &self.sites[fit.site];
+        let (_, at_site) = candidates.into_iter().min_by_key(|(work, at_site)| {
+            let site = &self.sites[at_site.site];
             (
-                Some(fit.site) != holder,
+                Some(at_site.site) != holder,
                 site.missing_bytes(task_inputs(open_task)),
-                work.0 > least_work + fit.run_time.0,
+                work.0 > least_work + at_site.run_time.0,
                 // Spread each submitter's tasks, because every site shares its slots among all
                 // submitters.
-                site.by_person.get(&template.submitter.as_deref()),
+                site.work_by_submitter.get(&template.submitter.as_deref()),
                 *work,
             )
         })?;
-        self.sites[fit.site].add(fit, template, open_task);
-        Some(fit.site)
+        self.sites[at_site.site].add(at_site, template, open_task);
+        Some(at_site.site)
     }
 
     /// Returns whether the task's next attempt needs the master, to adjust its resources or to
@@ -312,8 +319,8 @@ impl<'a> Planner<'a> {
 }
 
 impl<'a> SitePlan<'a> {
-    fn is_full(&self, fit: &ClassAtSite) -> bool {
-        self.planned_work[fit.lane] >= self.offer.span
+    fn is_full(&self, at_site: &ClassAtSite) -> bool {
+        self.planned_work[at_site.lane] >= self.offer.span
             || self.description_bytes >= RESERVE_BYTES_MAX
     }
 
@@ -321,13 +328,13 @@ impl<'a> SitePlan<'a> {
     fn has_space(&mut self, template: &Template, open_task: &OpenTask) -> bool {
         let bytes_left = self.offer.input_bytes_max.saturating_sub(self.input_bytes);
         let mut missing = self.missing_bytes(task_inputs(open_task));
-        if self.oversized.contains(&open_task.template) {
+        if self.oversized_templates.contains(&open_task.template) {
             return false;
         }
         if !self.templates.contains(&open_task.template) && missing <= bytes_left {
             missing = missing
                 .saturating_add(self.missing_bytes(template.files().map(|input| input.file)));
-            self.oversized
+            self.oversized_templates
                 .extend((missing > bytes_left).then_some(open_task.template));
         }
         self.lacks_space |= missing > bytes_left;
@@ -340,7 +347,7 @@ impl<'a> SitePlan<'a> {
             .fold(0, |sum, file| sum.saturating_add(file.bytes))
     }
 
-    fn add(&mut self, fit: &ClassAtSite, template: &'a Template, open_task: &OpenTask) {
+    fn add(&mut self, at_site: &ClassAtSite, template: &'a Template, open_task: &OpenTask) {
         let new_template = self
             .templates
             .insert(open_task.template)
@@ -356,13 +363,13 @@ impl<'a> SitePlan<'a> {
         }
         self.description_bytes +=
             open_task.body.weight() + new_template.map_or(0, Template::weight);
-        let time = Span(fit.run_time.0.div_ceil(fit.slots).max(1));
-        self.planned_work[fit.lane] += time;
+        let time = Span(at_site.run_time.0.div_ceil(at_site.slots).max(1));
+        self.planned_work[at_site.lane] += time;
         *self
-            .by_person
+            .work_by_submitter
             .entry(template.submitter.as_deref())
             .or_default() += time;
-        self.has_unmeasured |= !fit.is_measured;
+        self.has_unmeasured |= !at_site.is_measured;
         self.tasks += 1;
     }
 
@@ -415,8 +422,10 @@ impl PlanTimer {
         self.is_requested = true;
     }
 
-    pub fn note_changes(&mut self, ended: usize, queue_length: u64) {
-        self.changes += queue_length.abs_diff(self.queue_length).max(ended as u64);
+    pub fn note_changes(&mut self, removed_entries: usize, queue_length: u64) {
+        self.changes += queue_length
+            .abs_diff(self.queue_length)
+            .max(removed_entries as u64);
         self.has_grown |= queue_length > self.queue_length;
         self.queue_length = queue_length;
     }
@@ -459,7 +468,7 @@ impl PlanTimer {
 }
 
 /// A plan may add this many tasks, or as many as are already reserved if that is more.
-const ADDED_MIN: usize = 512;
+const GROWTH_LIMIT_MIN: usize = 512;
 /// The maximum number of tasks that a plan examines, which bounds how long it blocks the master.
 const EXAMINED_MAX: usize = 2 * RESERVED_TASKS_MAX;
 /// The time from a change to the next plan. Changes within this time share one plan.

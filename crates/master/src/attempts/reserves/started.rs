@@ -31,13 +31,13 @@ impl Leases {
         child: ChildId,
     ) -> AttemptNo {
         if let Some(entry) = state.reserves.get(task)
-            && let Some(live) = self.tasks.get(task)
+            && let Some(task_state) = self.tasks.get(task)
             && entry.attempt_no
                 == (AttemptNo {
                     epoch: state.epoch,
-                    n: live.attempts,
+                    n: task_state.attempts,
                 })
-            && self.claim_entry(state, state.attempt(task, entry.attempt_no), child)
+            && self.remove_started_entry(state, state.attempt(task, entry.attempt_no), child)
         {
             return entry.attempt_no;
         }
@@ -53,7 +53,7 @@ impl Leases {
         child: ChildId,
         out: &mut Vec<Effect>,
     ) -> bool {
-        let is_reserved = self.claim_entry(journal.state(), attempt, child);
+        let is_reserved = self.remove_started_entry(journal.state(), attempt, child);
         if is_reserved {
             self.counts.add_lease();
             log_started(journal, &self.children, child, [attempt.key.task], out);
@@ -73,12 +73,12 @@ impl Leases {
         let (state, task) = (journal.state(), attempt.key.task);
         if attempt.key.master != state.master
             || !state.open.contains_key(&task)
-            || !self.tasks.may_exist(state, attempt)
+            || !self.tasks.is_plausible(state, attempt)
         {
             return;
         }
-        let live = self.tasks.or_default(task);
-        live.site_runs = live.site_runs.saturating_add(1);
+        let task_state = self.tasks.or_default(task);
+        task_state.site_runs = task_state.site_runs.saturating_add(1);
         self.counts.add_lease();
         self.counts.add_loss(loss);
         self.history
@@ -93,24 +93,29 @@ impl Leases {
     }
 
     /// Removes the attempt's entry from the reserve of `child`. Returns whether there was one.
-    fn claim_entry(&mut self, state: &DurableState, attempt: AttemptId, child: ChildId) -> bool {
+    fn remove_started_entry(
+        &mut self,
+        state: &DurableState,
+        attempt: AttemptId,
+        child: ChildId,
+    ) -> bool {
         let task = attempt.key.task;
         let is_reserved = state.reserves.get(task).is_some_and(|entry| {
             entry.attempt_no == attempt.attempt_no
                 && self.children.peer_of(child) == Some(&entry.holder)
                 && !self.reserves.entries_to_remove.contains(&task)
-                && self.tasks.may_exist(state, attempt)
+                && self.tasks.is_plausible(state, attempt)
         });
         if is_reserved {
             self.reserves.withdraw(state, task);
-            let live = self.tasks.or_default(task);
+            let task_state = self.tasks.or_default(task);
             // Count the attempt as started. If this run of the master (this epoch) created the
             // entry, it counted the entry in `returned`, the attempts that never started, so undo
             // that. If the entry is from before a restart, it has not been counted at all.
             if attempt.attempt_no.epoch == state.epoch {
-                live.returned = live.returned.saturating_sub(1);
+                task_state.returned = task_state.returned.saturating_sub(1);
             } else {
-                live.site_runs = live.site_runs.saturating_add(1);
+                task_state.site_runs = task_state.site_runs.saturating_add(1);
             }
         }
         is_reserved

@@ -57,7 +57,7 @@ pub fn start(args: &StartArgs) -> Result<(), CommandError> {
         name: args.name.clone(),
         join: args.join.clone(),
         waits_to_be_added: args.wait,
-        known: if args.new {
+        configured_replicas: if args.new {
             Vec::new()
         } else {
             known_replicas(&args.daemon.keys_dir()?)

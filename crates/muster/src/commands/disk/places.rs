@@ -159,11 +159,11 @@ impl Places {
     /// Adds a directory if it exists. A directory that is added twice keeps its first purpose.
     fn add(&mut self, purpose: DiskPurpose, dir: &Path) {
         if let Ok(path) = dir.canonicalize() {
-            let owner = dir.parent().unwrap_or(dir).to_owned();
+            let parent_dir = dir.parent().unwrap_or(dir).to_owned();
             self.0.entry(path.clone()).or_insert(DiskPlace {
                 purpose,
                 path,
-                parent_dir: owner,
+                parent_dir,
             });
         }
     }

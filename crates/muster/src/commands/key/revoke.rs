@@ -89,9 +89,9 @@ pub fn revoke(args: &RevokeArgs) -> Result<ExitCode, CommandError> {
         .filter_map(|member| person_of(&member.peer))
         .collect();
     runtime()?.block_on(async {
-        let propagation = KeyDistribution::run(&authority, &args.master.location()).await?;
+        let distribution = KeyDistribution::run(&authority, &args.master.location()).await?;
         let mut exit_code = exit_code;
-        for host in propagation
+        for host in distribution
             .unreached_master_hosts
             .iter()
             .filter(|_| !people.is_empty())
@@ -106,7 +106,7 @@ pub fn revoke(args: &RevokeArgs) -> Result<ExitCode, CommandError> {
                 exit_code
             };
         }
-        for (project, address) in propagation.masters().filter(|_| !people.is_empty()) {
+        for (project, address) in distribution.masters().filter(|_| !people.is_empty()) {
             if let Err(error) = offer_to_cancel(project, address, &people, args).await {
                 eprintln!(
                     "muster: cannot list the revoked person's tasks in project {project}: {error}"

@@ -53,7 +53,7 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
     let name = args.name.as_deref().unwrap_or(system.name());
     let definition = args.pool.definition(name, system, &site.parent()?.keys)?;
     let (name, max_workers) = (&definition.name, definition.max_workers);
-    let dir = PoolDir::new(&site.pools(), name);
+    let dir = PoolDir::new(&site.pools_dir(), name);
     if dir.exists() {
         return Err(PoolError::Exists(name.clone()).into());
     }
@@ -70,7 +70,7 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
         project_rule::restrict(&site, &site.name)?;
         eprint!("{}", describe_steps(project_rule::describe(&site)?));
     }
-    dir.define(&definition)?;
+    dir.save_definition(&definition)?;
     // Record that `check_with_batch_system` has passed.
     dir.mark_trial_passed();
     note_missing_foreman(&site);

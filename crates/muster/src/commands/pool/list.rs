@@ -42,7 +42,7 @@ pub fn list(args: &ListArgs) -> Result<ExitCode, CommandError> {
     let mut rows = Vec::new();
     for site in args.site.sites()? {
         let first_row = rows.len();
-        for dir in PoolDir::all(&site.pools()) {
+        for dir in PoolDir::all(&site.pools_dir()) {
             let (definition, pool) = read(&dir)?;
             rows.push(summary(&site.name, &definition, &pool));
         }
@@ -179,7 +179,7 @@ fn pool_note(pool: &Pool) -> String {
         .jobs
         .values()
         .find(|job| job.is_queued() && !job.reason.is_empty());
-    let ceiling = pool.ceiling_note(wall_ms()).unwrap_or_default();
+    let job_limit_note = pool.ceiling_note(wall_ms()).unwrap_or_default();
     let notes = [
         (
             "",
@@ -194,7 +194,7 @@ fn pool_note(pool: &Pool) -> String {
         ("", &pool.last_failure),
         // Why the pool cannot serve some of the waiting tasks.
         ("", &pool.misfit),
-        ("", &ceiling),
+        ("", &job_limit_note),
         ("warning: ", &pool.unused_nodes),
         ("warning: ", &pool.warning),
         ("", queued.map_or("", |job| &job.reason)),

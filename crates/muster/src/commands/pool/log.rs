@@ -67,7 +67,7 @@ pub fn log(args: &LogArgs) -> Result<ExitCode, CommandError> {
             job: requested_job.clone(),
         })?;
     let name = definition.job_name(*number);
-    let job_dir = dir.job(&definition, &name);
+    let job_dir = dir.job_dir_of(&definition, &name);
     let read_file = |file: &str| fs::read_to_string(job_dir.join(file)).unwrap_or_default();
     let output = job_output(&dir, &definition, *number, job);
     print(&format!(

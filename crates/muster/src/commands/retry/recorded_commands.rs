@@ -107,7 +107,7 @@ impl RetryCommand for RecordedCommands<'_> {
         plan.start.context = Some(context);
         // `muster run` always has an output directory (`filled_texts[0]`), because it defaults to
         // `.`. That default does not count as a directory that the user chose.
-        plan.has_output_dir &= !submit.is_run || spec.filled_texts[0] != ".";
+        plan.has_output_dir &= !submit.is_run || spec.result_paths[0] != ".";
         Ok(Some(plan))
     }
 

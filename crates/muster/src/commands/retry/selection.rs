@@ -35,7 +35,7 @@ pub struct RetrySelection {
     pub is_by_number: bool,
     /// Whether the selection may be incomplete. A task is left out if the master no longer has its
     /// record, or if it belongs to another person.
-    pub has_gaps: bool,
+    pub is_incomplete: bool,
 }
 
 impl RetrySelection {
@@ -86,11 +86,16 @@ impl RetrySelection {
             });
         }
         follow_retries(client, tasks).await?;
-        let is_open =
+        let is_unfinished =
             |record: &&TaskRecord| matches!(record.state, TaskState::Waiting | TaskState::Running);
-        let open = Vec::from_iter(tasks.values().filter(is_open).map(|record| record.task));
-        tasks.retain(|_, record| !is_open(&&*record));
-        print_task_note(open, "not retried, because still waiting or running");
+        let unfinished = Vec::from_iter(
+            tasks
+                .values()
+                .filter(is_unfinished)
+                .map(|record| record.task),
+        );
+        tasks.retain(|_, record| !is_unfinished(&&*record));
+        print_task_note(unfinished, "not retried, because still waiting or running");
         if !selection.is_by_number {
             remove_superseded(client, tasks, records).await?;
         }
@@ -112,8 +117,7 @@ impl RetrySelection {
     ) -> Result<(), CommandError> {
         // The project's owner may retry other people's tasks, but must select them by number.
         let includes_other_people = self.is_by_number && client.user().role == Role::User;
-        let (mut foreign_tasks, mut tasks_without_record) =
-            (TaskSet::default(), TaskSet::default());
+        let (mut others_tasks, mut tasks_without_record) = (TaskSet::default(), TaskSet::default());
         for entry in client.durable_states(scope).await?.unwrap_or_default() {
             // Decide from the state alone whether the filter could select these tasks. If so, they
             // count as missing until their records arrive below.
@@ -130,30 +134,30 @@ impl RetrySelection {
                 (Some(_), _) => false,
             };
             if !entry.is_own && !includes_other_people {
-                foreign_tasks.insert_range(entry.range);
+                others_tasks.insert_range(entry.range);
             } else if may_be_selected {
                 tasks_without_record.insert_range(entry.range);
             }
         }
-        let mut skipped_foreign = Vec::new();
+        let mut skipped_others = Vec::new();
         let add = |record: &TaskRecord| {
             // A partial record lacks details such as the category, so it counts as missing when the
             // user filters by category.
             if !record.is_partial || filter.category().is_none() {
                 tasks_without_record.remove(record.task);
             }
-            if filter.holds(record) && foreign_tasks.contains(record.task) {
-                skipped_foreign.push(record.task);
+            if filter.holds(record) && others_tasks.contains(record.task) {
+                skipped_others.push(record.task);
             } else if filter.holds(record) {
                 self.tasks.insert(record.task, record.clone());
             }
             Ok(())
         };
         filter.unfiltered().for_each(client, add).await?;
-        self.has_gaps =
-            !tasks_without_record.is_empty() || self.is_by_number && !skipped_foreign.is_empty();
+        self.is_incomplete =
+            !tasks_without_record.is_empty() || self.is_by_number && !skipped_others.is_empty();
         print_task_note(
-            skipped_foreign,
+            skipped_others,
             "submitted by another person, so not retried",
         );
         if !tasks_without_record.is_empty() {

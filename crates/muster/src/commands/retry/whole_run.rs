@@ -105,12 +105,10 @@ async fn latest_tasks(
     client: &Client,
     run: &UnfinishedRun,
 ) -> Result<Option<TaskSet>, CommandError> {
-    let index = SubmittedTasks::read(client.numbering().await?.master)?;
+    let submitted_tasks = SubmittedTasks::read(client.numbering().await?.master)?;
     // `rows` maps `(run number, row number)` to a pair that begins with the row's newest task.
-    let rows = index.last_tasks(client, &BTreeSet::from([run.number]));
-    let unfinished = rows
-        .iter()
-        .filter(|((_, number), _)| !run.has_succeeded(*number));
+    let rows = submitted_tasks.last_tasks(client, &BTreeSet::from([run.number]));
+    let unfinished = rows.iter().filter(|((_, row), _)| !run.has_succeeded(*row));
     Ok((rows.len() as u64 >= run.start.tasks)
         .then(|| unfinished.map(|(_, (task, _))| (*task, *task)).collect()))
 }
@@ -148,7 +146,7 @@ fn prepare_replay(
             let mut records = RecordedTasks::open(client.numbering().await?.master)?;
             let predecessors = dependencies
                 .iter()
-                .flat_map(TaskDependency::successes)
+                .flat_map(TaskDependency::required_predecessors)
                 .collect();
             replaced = Superseded::find(client, &predecessors, &mut records)
                 .await?
@@ -160,7 +158,7 @@ fn prepare_replay(
         run,
         changes: args.changes(),
         dependencies,
-        replaced,
+        satisfied_predecessors: replaced,
     })
 }
 
@@ -175,8 +173,8 @@ fn warn_of_overlaps(args: &RetryArgs, run: &UnfinishedRun) -> Result<(), Command
         (None, name)
     };
     master.with_client(async |client| {
-        let index = SubmittedTasks::read(client.numbering().await?.master)?;
-        let latest = index.last_tasks(client, &BTreeSet::from([run.number]));
+        let submitted_tasks = SubmittedTasks::read(client.numbering().await?.master)?;
+        let latest = submitted_tasks.last_tasks(client, &BTreeSet::from([run.number]));
         let is_latest = |task| latest.values().any(|(other, _)| *other == task);
         report_overlaps(client, ExitCode::Success, is_latest, print_note).await;
         Ok(())

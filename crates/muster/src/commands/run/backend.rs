@@ -3,7 +3,7 @@
 
 use muster_frontend::describe::ensemble::Ensemble;
 use muster_frontend::describe::sandbox_path::local_path;
-use muster_frontend::describe::task_options::{PassedVariables, select_variables};
+use muster_frontend::describe::task_options::{InheritedVariables, select_variables};
 use muster_frontend::local::embedded::{EmbeddedFederation, FederationPlan};
 use muster_frontend::local::scratch::Scratch;
 use muster_frontend::receive::result_places::ResultPlaces;
@@ -117,7 +117,7 @@ impl RunArgs {
         settings.running_max = self.tasks.jobs.or(self.tasks.array_limit());
         if self.tasks.in_place {
             let explicit = std::mem::take(&mut settings.environment);
-            let mut inherited = select_variables(&[], PassedVariables::All);
+            let mut inherited = select_variables(&[], InheritedVariables::All);
             inherited.retain(|(name, _)| {
                 is_same_on_all_nodes(name) && explicit.iter().all(|variable| variable.0 != *name)
             });

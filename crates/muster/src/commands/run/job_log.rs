@@ -30,7 +30,7 @@ use crate::output::shell_quote;
 pub struct JobLogPath {
     pub path: PathBuf,
     /// Whether the path was given with `--joblog`.
-    pub is_named: bool,
+    pub is_explicit: bool,
 }
 
 /// A job log that is open for writing.
@@ -51,7 +51,7 @@ impl JobLogPath {
         let path = explicit_path.map_or_else(|| default_path(command), |path| Ok(path.to_owned()));
         Ok(JobLogPath {
             path: path.map_err(|source| FileError::new(Path::new("."), source))?,
-            is_named: explicit_path.is_some(),
+            is_explicit: explicit_path.is_some(),
         })
     }
 
@@ -71,7 +71,7 @@ impl JobLogPath {
         };
         Ok(LoggedEnds {
             ends: outcomes,
-            is_named: self.is_named,
+            is_explicit: self.is_explicit,
         })
     }
 
@@ -80,7 +80,7 @@ impl JobLogPath {
     /// # Errors
     /// Fails if the log cannot be written.
     pub fn open(&self, resumed: Resumed) -> Result<Option<JobLog>, FileError> {
-        let Some(path) = self.is_named.then(|| self.path.clone()) else {
+        let Some(path) = self.is_explicit.then(|| self.path.clone()) else {
             return Ok(None);
         };
         let to_file_error = |source| FileError::new(&path, source);
@@ -259,7 +259,7 @@ fn find_logged_outcomes(log: impl BufRead, ensemble: &Ensemble) -> io::Result<BT
         };
         let is_same = |at: &u64| command_spellings(*at).contains(&command);
         let outcome = (at, has_succeeded);
-        match ensemble.place_of(number).filter(is_same) {
+        match ensemble.position_of(number).filter(is_same) {
             Some(at) => outcomes.insert(at, outcome),
             None => renumbered
                 .entry(command)

@@ -55,7 +55,7 @@ pub(super) fn print_continuation(
 ) -> Result<(), CommandError> {
     // An earlier run of the same command may have left results for tasks that this run has not
     // finished. `--resume` would skip those tasks, so suggest `muster retry --run` in that case.
-    let older_results = match (number, args.planning.resumed()) {
+    let older_results = match (number, args.planning.tasks_to_skip()) {
         (Some(number), Resumed::Nothing) => count_older_results(number, &start.directory)?,
         _ => 0,
     };
@@ -72,7 +72,7 @@ pub(super) fn print_continuation(
             1..,
             ["retry".to_owned(), "--run".to_owned(), number.to_string()],
         );
-    } else if args.planning.resumed() == Resumed::Nothing {
+    } else if args.planning.tasks_to_skip() == Resumed::Nothing {
         let run_index = argv.iter().position(|arg| arg == "run").unwrap_or(0);
         argv.insert(run_index + 1, "--resume".to_owned());
     }

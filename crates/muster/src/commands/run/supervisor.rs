@@ -140,7 +140,7 @@ impl<'a> Supervisor<'a> {
             interval(SLOTS_INTERVAL),
         );
         slots_tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut pool_notes = std::pin::pin!(watch_problems(self.client, &|| true, print_note));
+        let mut problem_watcher = std::pin::pin!(watch_problems(self.client, &|| true, print_note));
         let is_shared = self.master_use == MasterUse::Shared;
         while !self.run.is_complete() {
             // The run submits tasks gradually, and the number of worker slots limits how many may
@@ -150,7 +150,7 @@ impl<'a> Supervisor<'a> {
             tokio::select! {
                 arrival = self.run.next() => self.run.handle(arrival?, &mut self.output).await?,
                 _ = tick.tick() => self.show_progress().await,
-                never = &mut pool_notes, if is_shared => match never {},
+                never = &mut problem_watcher, if is_shared => match never {},
                 _ = slots_tick.tick(), if needs_slots => self.update_status().await,
             }
             let RunPrinter { tally, streams, .. } = &self.output.printer;
@@ -164,7 +164,7 @@ impl<'a> Supervisor<'a> {
             }
         }
         self.run
-            .taken
+            .collected_elsewhere
             .pop_first()
             .map_or(Ok(Completion::Complete), |(task, _)| {
                 Err(ClientError::ResultTaken { task }.into())

@@ -7,7 +7,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use clap::Args;
-use muster_engine::sand::filter::{FilterOptions, PieceOptions, compare_files, run};
+use muster_engine::sand::filter::{FilterOptions, KmerOptions, compare_files, run};
 use muster_frontend::FileError;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 
@@ -57,8 +57,8 @@ pub struct PieceArgs {
 }
 
 impl PieceArgs {
-    fn options(&self) -> PieceOptions {
-        PieceOptions {
+    fn options(&self) -> KmerOptions {
+        KmerOptions {
             k: self.k,
             window: self.window,
             repeats: self.repeats.clone(),

@@ -43,8 +43,8 @@ pub struct CompareArgs {
 
 /// Simulates the scenarios, and prints the comparison.
 pub fn run(args: &CompareArgs) -> Result<ExitCode, CommandError> {
-    let settings = sweep(&args.set).map_err(SimError::Set)?;
-    let mut sides = Vec::new();
+    let override_lists = sweep(&args.set).map_err(SimError::Set)?;
+    let mut sources = Vec::new();
     for argument in &args.scenarios {
         let path = Path::new(argument);
         match read_saved(path)? {
@@ -54,18 +54,21 @@ pub fn run(args: &CompareArgs) -> Result<ExitCode, CommandError> {
                         .first()
                         .map(|_| format!("--set does not change the saved runs of {argument}")),
                 );
-                sides.extend(parse_reports(argument, &text)?);
+                sources.extend(parse_reports(argument, &text)?);
             }
-            None => sides.extend(scenarios(&ScenarioSource::find(argument)?, &settings)?),
+            None => sources.extend(scenarios(
+                &ScenarioSource::find(argument)?,
+                &override_lists,
+            )?),
         }
     }
-    if sides.len() < 2 {
+    if sources.len() < 2 {
         let name = args.scenarios.concat();
         return Err(SimError::Alone { name }.into());
     }
     let files = ReportFiles::page(args.page.clone());
     files.prepare()?;
-    let comparison = Comparison::new(build_sides(sides, args.seed, args.seeds)?);
+    let comparison = Comparison::new(build_sides(sources, args.seed, args.seeds)?);
     let text = if args.json {
         comparison.json() + "\n"
     } else {
@@ -86,10 +89,10 @@ enum SideSource {
 }
 
 /// Builds one side from each source, simulating the scenarios among them.
-fn build_sides(entries: Vec<SideSource>, seed: u64, seeds: u64) -> Result<Vec<Side>, CommandError> {
+fn build_sides(sources: Vec<SideSource>, seed: u64, seeds: u64) -> Result<Vec<Side>, CommandError> {
     let (mut sides, mut simulations) = (Vec::new(), Vec::new());
-    for entry in entries {
-        match entry {
+    for source in sources {
+        match source {
             SideSource::Saved { name, runs } => sides.push(Side { name, runs }),
             SideSource::Scenario(simulation) => {
                 sides.push(Side {
@@ -122,34 +125,34 @@ fn build_sides(entries: Vec<SideSource>, seed: u64, seeds: u64) -> Result<Vec<Si
 /// variant.
 fn scenarios(
     source: &ScenarioSource,
-    settings: &[Vec<Override>],
+    override_lists: &[Vec<Override>],
 ) -> Result<Vec<SideSource>, SimError> {
     let variants = source.variants()?;
     let variants = match variants.as_slice() {
         [] => vec![(source.name.clone(), Vec::new())],
         _ => variants,
     };
-    let mut entries = Vec::new();
-    for (name, changes) in &variants {
-        for setting in settings {
+    let mut sources = Vec::new();
+    for (name, variant_overrides) in &variants {
+        for overrides in override_lists {
             // The `--set` overrides come last, so that they take precedence over the variant's.
-            let set = [changes.as_slice(), setting].concat();
-            let name = match settings.len() {
+            let set = [variant_overrides.as_slice(), overrides].concat();
+            let name = match override_lists.len() {
                 1 => name.clone(),
-                _ => format!("{name} {}", format_overrides(setting)),
+                _ => format!("{name} {}", format_overrides(overrides)),
             };
-            entries.push(SideSource::Scenario(Box::new(Simulation {
+            sources.push(SideSource::Scenario(Box::new(Simulation {
                 scenario: source.scenario(&set)?,
                 name,
-                set,
+                overrides: set,
             })));
         }
     }
-    Ok(entries)
+    Ok(sources)
 }
 
-fn format_overrides(setting: &[Override]) -> String {
-    let assignments: Vec<String> = setting
+fn format_overrides(overrides: &[Override]) -> String {
+    let assignments: Vec<String> = overrides
         .iter()
         .map(|(key, value)| format!("{key}={value}"))
         .collect();
@@ -191,27 +194,30 @@ fn parse_reports(path: &str, text: &str) -> Result<Vec<SideSource>, SimError> {
             Some(Comparison::SCHEMA) => continue,
             _ => return Err(invalid_line()),
         }
-        let set = report["set"].as_array().into_iter().flatten();
-        let set = set.filter_map(Value::as_str).map(str::to_owned).collect();
+        let overrides = report["set"].as_array().into_iter().flatten();
+        let overrides = overrides
+            .filter_map(Value::as_str)
+            .map(str::to_owned)
+            .collect();
         let has_other_seed = |run: &Value| run["seed"] != report["seed"];
         let mut known = sides.iter_mut();
         let matching_side =
-            known.find(|(known, runs)| *known == set && runs.iter().all(has_other_seed));
+            known.find(|(known, runs)| *known == overrides && runs.iter().all(has_other_seed));
         match matching_side {
             Some((_, runs)) => runs.push(report),
-            None => sides.push((set, vec![report])),
+            None => sides.push((overrides, vec![report])),
         }
     }
     let count = sides.len();
-    let entries = sides.into_iter().enumerate().map(|(n, (set, runs))| {
-        let name = match (count, set.as_slice()) {
+    let sources = sides.into_iter().enumerate().map(|(n, (overrides, runs))| {
+        let name = match (count, overrides.as_slice()) {
             (1, _) => stem.clone().into_owned(),
             (_, []) => format!("{stem} {}", n + 1),
-            (_, set) => format!("{stem} {}", set.join(" ")),
+            (_, overrides) => format!("{stem} {}", overrides.join(" ")),
         };
         SideSource::Saved { name, runs }
     });
-    Ok(entries.collect())
+    Ok(sources.collect())
 }
 
 #[cfg(test)]
@@ -234,8 +240,8 @@ mod tests {
     fn saved_reports_are_named_by_file_and_settings() {
         let line = serde_json::to_string(&fixture::report()).expect("a report is JSON");
         let names = |text: &str| -> Vec<String> {
-            let entries = parse_reports("dir/may.json", text).expect("the saved reports parse");
-            let sides = build_sides(entries, 0, 1)
+            let sources = parse_reports("dir/may.json", text).expect("the saved reports parse");
+            let sides = build_sides(sources, 0, 1)
                 .expect("saved reports convert to sides")
                 .into_iter();
             sides.map(|side| side.name).collect()

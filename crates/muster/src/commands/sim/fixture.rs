@@ -9,7 +9,7 @@ pub fn report() -> RunReport {
         [[site]]\nname = \"s\"\n[[pool]]\nname = \"p\"\nsite = \"s\"\nmachines = 1\nat_once = 1\ncores = 1\n";
     let options = RunOptions {
         name: "sample".to_owned(),
-        set: vec!["fast_abort=2".to_owned()],
+        overrides: vec!["fast_abort=2".to_owned()],
         ..RunOptions::default()
     };
     run(&Scenario::parse(scenario).expect("a scenario"), &options)

@@ -69,17 +69,17 @@ pub fn keys(args: &KeysArgs) -> Result<ExitCode, CommandError> {
 fn read_keys(manual: &str) -> Vec<Key> {
     let keys = manual.split("\n## Keys\n").nth(1).unwrap_or_default();
     let keys = keys.split("\n## ").next().unwrap_or_default();
-    let (mut table, mut columns, mut parsed_keys) = (String::new(), Vec::new(), Vec::new());
+    let (mut toml_table, mut columns, mut parsed_keys) = (String::new(), Vec::new(), Vec::new());
     for line in keys.lines() {
         if let Some(heading) = line.strip_prefix("### ") {
-            table = heading
+            toml_table = heading
                 .split(": ")
                 .next()
                 .unwrap_or_default()
                 .replace('`', "");
         } else if line == "`link` and `lan` are tables:" {
             // These two TOML tables are introduced by a sentence instead of a heading.
-            "link, lan".clone_into(&mut table);
+            "link, lan".clone_into(&mut toml_table);
         }
         let row = line.strip_prefix('|').and_then(|row| row.strip_suffix('|'));
         let Some(row) = row else { continue };
@@ -97,7 +97,7 @@ fn read_keys(manual: &str) -> Vec<Key> {
                 .unwrap_or_default()
         };
         parsed_keys.push(Key {
-            table: table.clone(),
+            table: toml_table.clone(),
             names: cell("key"),
             description: cell("is"),
             bounds: cell("bounds"),

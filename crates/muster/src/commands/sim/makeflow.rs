@@ -16,7 +16,7 @@ use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_report::amounts;
 use muster_report::escape::escape_control;
 use muster_sim::run::{RunOptions, run};
-use muster_sim::scenario::{FoundJob, Scenario, write_table};
+use muster_sim::scenario::{ParsedJob, Scenario, write_table};
 use muster_workflow::makeflow::log::run_times;
 use muster_workflow::makeflow::{Forecast, Makeflow};
 use serde_json::json;
@@ -50,7 +50,7 @@ pub fn forecast(args: &MakeflowArgs) -> Result<ExitCode, CommandError> {
     let forecast = Forecast::new(&makeflow, &graph, &times);
     let jobs = args.jobs.unwrap_or(host::cores() as usize).max(1);
     let makespan = forecast.duration_us(jobs);
-    let (path, critical_path_time) = forecast.critical_path();
+    let (critical_path, critical_path_time) = forecast.critical_path();
     let best_jobs = forecast.best_jobs();
     let simulate = || {
         simulate_site(
@@ -70,22 +70,22 @@ pub fn forecast(args: &MakeflowArgs) -> Result<ExitCode, CommandError> {
             .first()
             .map_or("a rule", |output| makeflow.name(output))
     };
-    let path: Vec<&str> = path.iter().map(name).collect();
+    let critical_path: Vec<&str> = critical_path.iter().map(name).collect();
     let seconds = |micros: u64| micros as f64 / 1e6;
     if args.json {
         let json = json!({
             "schema": "muster.makeflow-forecast/1", "rules": times.len(), "jobs": jobs, "seconds": seconds(makespan),
-            "critical_path": path, "critical_path_seconds": seconds(critical_path_time), "best_jobs": best_jobs,
+            "critical_path": critical_path, "critical_path_seconds": seconds(critical_path_time), "best_jobs": best_jobs,
             "best_jobs_seconds": seconds(forecast.duration_us(best_jobs)), "simulated_seconds": simulated_s,
         });
         return print(&format!("{json}\n"));
     }
-    let shown: Vec<String> = path
+    let shown: Vec<String> = critical_path
         .iter()
         .take(PATH_SHOWN_MAX)
         .map(|name| escape_control(name))
         .collect();
-    let more = match path.len().checked_sub(PATH_SHOWN_MAX) {
+    let more = match critical_path.len().checked_sub(PATH_SHOWN_MAX) {
         None | Some(0) => String::new(),
         Some(more) => format!(" and {more} more"),
     };
@@ -105,7 +105,7 @@ pub fn forecast(args: &MakeflowArgs) -> Result<ExitCode, CommandError> {
 
 /// Simulates the rules at a site with default network links and one rule per worker. Returns the
 /// makespan in seconds.
-fn simulate_site(mut rules: Vec<FoundJob>, workers: usize) -> Result<f64, SimError> {
+fn simulate_site(mut rules: Vec<ParsedJob>, workers: usize) -> Result<f64, SimError> {
     for rule in &mut rules {
         (rule.kind.cores, rule.kind.memory_bytes) = (1, 0);
     }
@@ -133,7 +133,7 @@ fn rule_run_times(args: &MakeflowArgs, makeflow: &Makeflow) -> Result<Vec<u64>, 
         Err(source) => return Err(FileError::new(path, source).into()),
     };
     // The `--seconds` values by category. The key "" holds the value without a category.
-    let mut overrides: BTreeMap<&str, u64> = BTreeMap::new();
+    let mut assumed_us: BTreeMap<&str, u64> = BTreeMap::new();
     for text in &args.seconds {
         let (category, seconds) = text.rsplit_once('=').unwrap_or(("", text));
         let seconds: Option<f64> = seconds.parse().ok().filter(|seconds| *seconds >= 0.0);
@@ -148,29 +148,29 @@ fn rule_run_times(args: &MakeflowArgs, makeflow: &Makeflow) -> Result<Vec<u64>, 
             .filter(|(number, _)| !logged.contains_key(number));
         let is_used = unlogged.any(|(_, rule)| category.is_empty() || &*rule.category == category);
         print_warnings((!is_used).then(|| format!("--seconds {text:?} is not used: there is no such rule, or the log has the time of each")));
-        overrides.insert(category, (seconds.ok_or_else(syntax_error)? * 1e6) as u64);
+        assumed_us.insert(category, (seconds.ok_or_else(syntax_error)? * 1e6) as u64);
     }
     // The sum and count of the logged run times, per category. The key "" covers all rules.
-    let mut totals: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
+    let mut sum_and_count: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
     for (rule, time) in &logged {
         if let Some(rule) = makeflow.rules.get(*rule as usize) {
             for category in [&*rule.category, ""] {
-                let totals = totals.entry(category).or_default();
-                *totals = (totals.0 + time, totals.1 + 1);
+                let sum_and_count = sum_and_count.entry(category).or_default();
+                *sum_and_count = (sum_and_count.0 + time, sum_and_count.1 + 1);
             }
         }
     }
-    let mean = |category: &str| totals.get(category).map(|(sum, count)| sum / count);
+    let mean = |category: &str| sum_and_count.get(category).map(|(sum, count)| sum / count);
     let no_times_error = || {
         Unsupported("a workflow without run times: run it once, or give --seconds; this".to_owned())
     };
     let time = |(number, rule): (u32, &muster_workflow::makeflow::Rule)| {
         let category = &*rule.category;
         let time = logged.get(&number).copied();
-        let time = time.or_else(|| overrides.get(category).copied());
+        let time = time.or_else(|| assumed_us.get(category).copied());
         let time = time
             .or_else(|| mean(category))
-            .or_else(|| overrides.get("").copied());
+            .or_else(|| assumed_us.get("").copied());
         Ok(time.or_else(|| mean("")).ok_or_else(no_times_error)?)
     };
     (0..).zip(&makeflow.rules).map(time).collect()

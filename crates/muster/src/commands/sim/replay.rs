@@ -56,7 +56,7 @@ pub struct ReplayArgs {
 
 /// Prints the statistics of the run, and simulates it under each policy.
 pub fn run(args: &ReplayArgs) -> Result<ExitCode, CommandError> {
-    let settings = settings(args)?;
+    let settings = overrides_per_simulation(args)?;
     let (logged, journaled) = read_run(&args.journal)?;
     let choice = WorkerChoice {
         workers_per_site: args.workers_per_site,
@@ -76,8 +76,8 @@ pub fn run(args: &ReplayArgs) -> Result<ExitCode, CommandError> {
         );
         escape_lines(&format!(
             "{}{}\nThe real makespan is {real}.\n\n",
-            // `starts` counts the master's starts. It is 0 for `last`, which has no journal.
-            if journaled.starts > 0 {
+            // `start_count` counts the master's starts. It is 0 for `last`, which has no journal.
+            if journaled.start_count > 0 {
                 statistics.text()
             } else {
                 String::new()
@@ -94,7 +94,7 @@ pub fn run(args: &ReplayArgs) -> Result<ExitCode, CommandError> {
         simulations.push(Simulation {
             name: args.journal.display().to_string(),
             scenario,
-            set,
+            overrides: set,
         });
     }
     crate::output::warn_if_unoptimised();
@@ -130,7 +130,7 @@ fn read_run(source: &Path) -> Result<(LoggedRun, JournaledRun), CommandError> {
 }
 
 /// Returns the overrides for each simulation, starting with the unchanged baseline.
-fn settings(args: &ReplayArgs) -> Result<Vec<Vec<Override>>, SimError> {
+fn overrides_per_simulation(args: &ReplayArgs) -> Result<Vec<Vec<Override>>, SimError> {
     let mut algorithms = args.algorithm.clone();
     if args.algorithm.is_empty() && args.set.is_empty() {
         algorithms = Algorithm::ALL.map(|(_, name)| name.to_owned()).into();
@@ -156,7 +156,7 @@ fn read_journal(dir: &Path, logged: &LoggedRun) -> Result<JournaledRun, CommandE
         // A master's journal begins with an event that records the master's start.
         let is_master_journal =
             matches!(event, Ok(MasterEvent::Opened(_) | MasterEvent::Restored(_)))
-                || run.starts > 0;
+                || run.start_count > 0;
         if !is_master_journal {
             return Err(not_replayable(NotReplayable::Foreman).into());
         }

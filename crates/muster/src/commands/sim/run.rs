@@ -41,21 +41,27 @@ pub struct RunArgs {
 /// Simulates and reports. A run that does not complete its tasks is not an error.
 pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
     let source = ScenarioSource::find(&args.scenario)?;
-    let settings = sweep(&args.set).map_err(SimError::Set)?;
+    let override_lists = sweep(&args.set).map_err(SimError::Set)?;
     // Parse all scenarios before simulating any, so that errors are reported immediately.
     let mut scenarios = Vec::new();
-    for set in settings {
+    for set in override_lists {
         scenarios.push(Simulation {
             name: source.name.clone(),
             scenario: source.scenario(&set)?,
-            set,
+            overrides: set,
         });
     }
     args.files.prepare()?;
     print_variants(&source)?;
     crate::output::warn_if_unoptimised();
     match scenarios.as_slice() {
-        [Simulation { scenario, set, .. }] if args.seeds == 1 => report_run(
+        [
+            Simulation {
+                scenario,
+                overrides: set,
+                ..
+            },
+        ] if args.seeds == 1 => report_run(
             args,
             &simulate_scenario(
                 &source.name,
@@ -81,11 +87,14 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
                     return Ok(ExitCode::Success);
                 }
             }
-            let settings = simulations
+            let override_lists = simulations
                 .iter()
-                .map(|simulation| simulation.set.clone())
+                .map(|simulation| simulation.overrides.clone())
                 .collect();
-            report_sweep(args, &Sweep::new(settings, reports).map_err(JsonError)?)
+            report_sweep(
+                args,
+                &Sweep::new(override_lists, reports).map_err(JsonError)?,
+            )
         }
     }
 }
@@ -113,11 +122,11 @@ fn simulate_sweep(
 /// Averages each simulation's results over all seeds.
 fn means(
     name: &str,
-    settings: &[Simulation],
+    simulations: &[Simulation],
     reports: &[Vec<RunReport>],
 ) -> Result<Comparison, JsonError> {
     let mut sides = Vec::new();
-    for (Simulation { set, .. }, runs) in settings.iter().zip(reports) {
+    for (Simulation { overrides: set, .. }, runs) in simulations.iter().zip(reports) {
         let set = set.iter().map(|(key, value)| format!(" {key}={value}"));
         let runs: serde_json::Result<Vec<_>> = runs.iter().map(serde_json::to_value).collect();
         sides.push(Side {

@@ -27,7 +27,7 @@ use muster_frontend::local::scratch::Scratch;
 use muster_frontend::local::scratch::{Cleanup, command_scratch};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_sim::replay::WorkerChoice;
-use muster_sim::scenario::{FoundJob, Scenario};
+use muster_sim::scenario::{ParsedJob, Scenario};
 use muster_sim::validation::limit_cases::{LimitCase, MANY_WORKERS, real_tasks};
 use muster_sim::validation::site_cases::SiteCase;
 use muster_sim::validation::{HostParameters, Model, Workload, WorkloadKind};
@@ -121,7 +121,7 @@ pub fn run(args: &ValidateArgs) -> Result<ExitCode, CommandError> {
         let dir = scratch.path().join(name);
         let layers = case.layers(args.tasks, args.seed);
         let real = runtime.block_on(run_case(case, &dir, &layers))?;
-        let text = if case == LimitCase::Replay {
+        let scenario_toml = if case == LimitCase::Replay {
             let log = dir.join(real_run::SITE_EVENT_LOG);
             scenario_of(&read_log(&log)?, &log, WorkerChoice::default())?.text
         } else {
@@ -129,21 +129,21 @@ pub fn run(args: &ValidateArgs) -> Result<ExitCode, CommandError> {
         };
         report(ValidationResult {
             is_saturated: case.foremen().is_some(),
-            ..compare(args, name, description, &text, real)?
+            ..compare(args, name, description, &scenario_toml, real)?
         })?;
     }
     for case in SiteCase::ALL.iter().filter(|case| is_chosen(case.name)) {
         eprintln!("muster: {}: {}", case.name, case.description);
-        let (text, dir) = (
+        let (scenario_toml, dir) = (
             case.to_toml(args.tasks, args.seed),
             scratch.path().join(case.name),
         );
-        let real = runtime.block_on(site_run::run(&parse(case.name, &text)?, &dir));
+        let real = runtime.block_on(site_run::run(&parse(case.name, &scenario_toml)?, &dir));
         report(compare(
             args,
             case.name,
             case.description,
-            &text,
+            &scenario_toml,
             real.map_err(SystemError)?,
         )?)?;
     }
@@ -193,7 +193,7 @@ fn parse(name: &str, scenario: &str) -> Result<Scenario, SimError> {
 async fn run_case(
     case: LimitCase,
     dir: &Path,
-    layers: &[Vec<FoundJob>],
+    layers: &[Vec<ParsedJob>],
 ) -> Result<RunSummary, CommandError> {
     fs::create_dir_all(dir).map_err(SystemError)?;
     let mut inputs = Vec::new();

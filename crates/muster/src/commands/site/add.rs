@@ -219,29 +219,29 @@ fn set_up(
     addresses: &[String],
 ) -> Result<Vec<Step>, CommandError> {
     let location = args.master.location();
-    let (mut replicas, other_addresses) = token_addresses(&location, addresses)?;
-    if replicas.is_empty() && (args.replica || args.standby) {
+    let (mut replica_addresses, other_addresses) = token_addresses(&location, addresses)?;
+    if replica_addresses.is_empty() && (args.replica || args.standby) {
         // Always give the site the existing replicas' addresses. Otherwise, its replica would
         // create a second catalog.
-        replicas = token_addresses(&location, &[])?.0;
+        replica_addresses = token_addresses(&location, &[])?.0;
     }
-    if replicas.is_empty() && other_addresses.is_empty() {
+    if replica_addresses.is_empty() && other_addresses.is_empty() {
         return Err(SiteError::Usage(
             "no master of yours runs on this host: start one, or give --address ADDR:PORT"
                 .to_owned(),
         )
         .into());
     }
-    let (mut tokens, mut by_role) = (Vec::new(), Vec::new());
+    let (mut tokens, mut tokens_by_role) = (Vec::new(), Vec::new());
     for invitation in invitations(args) {
-        let token = authority.invite(&invitation, 1, &replicas, &other_addresses)?;
-        by_role.push((
+        let token = authority.invite(&invitation, 1, &replica_addresses, &other_addresses)?;
+        tokens_by_role.push((
             format!("{}/{}", invitation.site, invitation.role.as_str()),
             token.to_string(),
         ));
         tokens.push(token);
     }
-    let answer = session.send_request(&Request::SetUp(site_spec, by_role));
+    let answer = session.send_request(&Request::SetUp(site_spec, tokens_by_role));
     // Withdraw all tokens, because the site leaves a token unused if it already has that role.
     tokens
         .iter()

@@ -16,14 +16,18 @@ use muster_transport::identity::Authority;
 /// Describes which known projects and people `rules` admit, and how much of each budget is used.
 /// The names come from the foreman's state in `dir`, and from the masters and keys on this host.
 pub(super) fn describe(dir: &Path, rules: &ForemanRules) -> String {
-    let spool = read_spool(dir).unwrap_or_default();
-    let mut projects =
-        BTreeSet::from_iter(spool.projects.values().map(|project| project.name.clone()));
+    let foreman_state = read_spool(dir).unwrap_or_default();
+    let mut projects = BTreeSet::from_iter(
+        foreman_state
+            .projects
+            .values()
+            .map(|project| project.name.clone()),
+    );
     projects.extend(muster_frontend::connect::find_master::projects_here().unwrap_or_default());
     let mut people = BTreeSet::from([OWNER.to_owned()]);
     people.extend(invited_people().unwrap_or_default());
     people.extend(
-        spool
+        foreman_state
             .usage
             .since(0)
             .filter(|(account, _)| account.pool.is_none())
@@ -56,7 +60,7 @@ pub(super) fn describe(dir: &Path, rules: &ForemanRules) -> String {
     lines.extend(
         budgets
             .iter()
-            .map(|budget| describe_budget(budget, &spool.usage)),
+            .map(|budget| describe_budget(budget, &foreman_state.usage)),
     );
     lines
         .iter()

@@ -66,10 +66,10 @@ pub(super) fn describe(live: &LiveProject, details: Details) -> String {
         add("memory", vec![bytes(status.rss_bytes as f64)]);
     }
     if let Some(people) = tables::people(status) {
-        text += &people.columns_plain();
+        text += &people.plain_without_caption();
     }
     if !live.sites().is_empty() {
-        text += &tables::sites(live.sites()).columns_plain();
+        text += &tables::sites(live.sites()).plain_without_caption();
     }
     // Without `--verbose`, show these tables only for a foreman, or for an older master that
     // reports no site activity. The epoch counts a master's starts, so 0 means a foreman.
@@ -298,7 +298,7 @@ fn warn_of_idle(status: &StatusReply) -> Option<String> {
             .fold(0, u64::saturating_add)
             .div_ceil(1_000)
     };
-    let (granted, used, resource, other_resources) = match sum(|site| site.used_gpus_milli) {
+    let (capacity, used, resource, other_resources) = match sum(|site| site.used_gpus_milli) {
         0 => (
             sum(|site| site.cores_milli),
             sum(|site| site.used_cores_milli),
@@ -309,8 +309,8 @@ fn warn_of_idle(status: &StatusReply) -> Option<String> {
     };
     let is_explained = status.problems().any(|problem| problem.kind.is_fault);
     // Do not warn if a reported fault or a file transfer (staging) explains the idle capacity.
-    (!is_explained && phases.queued > 0 && used > 0 && phases.staging == 0 && used <= granted / 2).then(|| {
-        format!("{} of {granted} {resource} idle while tasks are queued: the workers may lack {other_resources}, or a limit such as -j or a pool's --cores applies", granted - used)
+    (!is_explained && phases.queued > 0 && used > 0 && phases.staging == 0 && used <= capacity / 2).then(|| {
+        format!("{} of {capacity} {resource} idle while tasks are queued: the workers may lack {other_resources}, or a limit such as -j or a pool's --cores applies", capacity - used)
     })
 }
 
@@ -483,7 +483,7 @@ mod tests {
         (status.tasks.submitted, status.tasks.accounted) = (50, 10);
         let mut live = LiveProject::default();
         live.name = "p".to_owned();
-        live.add(0, status);
+        live.set_overview_and_status(0, status);
         live
     }
 

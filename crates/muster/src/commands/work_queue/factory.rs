@@ -165,16 +165,16 @@ pub fn factory(cli_args: &WorkQueueFactoryArgs) -> Result<ExitCode, CommandError
     }
     FactoryPool::check(&args, &system)?;
     let mut pool = None;
-    let ended = runtime()?.block_on(async {
+    let result = runtime()?.block_on(async {
         let mut interrupt = Interrupt::listen()?;
         tokio::select! {
             () = interrupt.received() => Ok(()),
-            ended = wait_for_stdin_eof(), if cli_args.end_with_input => ended,
-            ended = run_control_loop(cli_args, args, &system, &mut pool) => ended,
+            result = wait_for_stdin_eof(), if cli_args.end_with_input => result,
+            result = run_control_loop(cli_args, args, &system, &mut pool) => result,
         }
     });
     pool.map_or(Ok(()), FactoryPool::remove)?;
-    ended.map(|()| ExitCode::Success)
+    result.map(|()| ExitCode::Success)
 }
 
 impl WorkQueueFactoryArgs {
@@ -195,20 +195,21 @@ impl WorkQueueFactoryArgs {
         let arguments = shlex::split(&line).unwrap_or_else(|| vec![line]);
         // Parse each option with its values separately, so that an unknown option can be skipped.
         for option in arguments.chunk_by(|_, next| !next.starts_with('-')) {
-            let Ok(offer) = WorkerOffer::try_parse_from([&String::new()].into_iter().chain(option))
+            let Ok(resources) =
+                WorkerOffer::try_parse_from([&String::new()].into_iter().chain(option))
             else {
                 self.without_effect.push(option.join(" "));
                 continue;
             };
             let sizes = &mut self.sizes;
-            sizes.cores = offer.cores.map_or(sizes.cores, u64::from);
-            sizes.memory = offer.memory.filter(|size| *size > 0).or(sizes.memory);
-            sizes.disk = offer.disk.filter(|size| *size > 0).or(sizes.disk);
-            sizes.gpus = offer
+            sizes.cores = resources.cores.map_or(sizes.cores, u64::from);
+            sizes.memory = resources.memory.filter(|size| *size > 0).or(sizes.memory);
+            sizes.disk = resources.disk.filter(|size| *size > 0).or(sizes.disk);
+            sizes.gpus = resources
                 .gpus
                 .and_then(|gpus| u64::try_from(gpus).ok())
                 .or(sizes.gpus);
-            self.feature.extend(offer.features);
+            self.feature.extend(resources.features);
         }
         self
     }
@@ -236,14 +237,16 @@ async fn run_control_loop(
             Err(problem) => problems.push(format!("{problem}; keeping the earlier settings")),
         }
         match query_manager(&args).await {
-            Ok((address, tasks)) => {
+            Ok((address, task_count)) => {
                 pool.take_if(|pool| pool.manager != address)
                     .map_or(Ok(()), FactoryPool::remove)?;
                 match pool {
-                    Some(pool) => problems.extend(pool.update(&args, tasks)?),
-                    None => *pool = Some(FactoryPool::start(&args, system, address, tasks).await?),
+                    Some(pool) => problems.extend(pool.update(&args, task_count)?),
+                    None => {
+                        *pool = Some(FactoryPool::start(&args, system, address, task_count).await?)
+                    }
                 }
-                if tasks > 0 {
+                if task_count > 0 {
                     last_busy_at = clock.now();
                 }
             }

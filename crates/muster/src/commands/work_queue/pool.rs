@@ -98,7 +98,7 @@ impl FactoryPool {
             task_count,
         );
         let dir = PoolDir::new(&parent.pools, &definition.name);
-        dir.define(&definition)?;
+        dir.save_definition(&definition)?;
         let should_stop = Arc::new(AtomicBool::new(false));
         let (lock, stop_flag) = (
             lock.transpose().map_err(to_file_error)?,
@@ -129,13 +129,13 @@ impl FactoryPool {
         let new_definition =
             add_local_settings(new_definition, args, self.scratch.path(), task_count);
         if new_definition != self.definition {
-            self.dir.define(&new_definition)?;
+            self.dir.save_definition(&new_definition)?;
             self.definition = new_definition;
         }
-        let pool = self.dir.state().unwrap_or_default();
-        if let Some(reason) = pool
+        let pool_state = self.dir.state().unwrap_or_default();
+        if let Some(reason) = pool_state
             .final_refusal()
-            .filter(|_| args.end_with_input && pool.jobs.is_empty())
+            .filter(|_| args.end_with_input && pool_state.jobs.is_empty())
         {
             // `end_with_input` means that a workflow started this factory. The pool has given up
             // submitting jobs and no user can resume it, so fail instead of letting the workflow
@@ -146,9 +146,9 @@ impl FactoryPool {
         // several factories, and each task selects its factory by requesting a resource whose name
         // contains `OPTIONS_RESOURCE`. If that resource is the reason, the task is meant for
         // another factory, so do not warn.
-        let is_for_other_factory = args.fit_tasks && pool.misfit.contains(OPTIONS_RESOURCE);
-        Ok((!pool.misfit.is_empty() && !is_for_other_factory)
-            .then(|| format!("no job is submitted for some tasks: {}", pool.misfit)))
+        let is_for_other_factory = args.fit_tasks && pool_state.misfit.contains(OPTIONS_RESOURCE);
+        Ok((!pool_state.misfit.is_empty() && !is_for_other_factory)
+            .then(|| format!("no job is submitted for some tasks: {}", pool_state.misfit)))
     }
 
     /// Stops all workers and waits for them to exit.
@@ -161,7 +161,7 @@ impl FactoryPool {
             .lock
             .as_ref()
             .map_or(Desired::Removed, |_| Desired::RemovedWithoutJobs);
-        self.dir.define(&self.definition)?;
+        self.dir.save_definition(&self.definition)?;
         self.lock
             .iter()
             .try_for_each(File::unlock)

@@ -208,21 +208,21 @@ impl EventLog {
 /// after a task has finished are taken from the master's record.
 fn merge(
     log: Option<&EventLog>,
-    mut tasks: BTreeMap<TaskId, TaskRecord>,
-    open: Vec<TaskRecord>,
-    ended: Vec<TaskRecord>,
+    mut logged: BTreeMap<TaskId, TaskRecord>,
+    unfinished: Vec<TaskRecord>,
+    finished: Vec<TaskRecord>,
 ) -> Vec<String> {
-    for record in ended {
+    for record in finished {
         let (retried_as, has_checkpoints) = (record.retried_as, record.has_checkpoints);
-        let merged = tasks.entry(record.task).or_insert(record);
+        let merged = logged.entry(record.task).or_insert(record);
         merged.retried_as = retried_as.or(merged.retried_as);
         merged.has_checkpoints = has_checkpoints;
     }
-    tasks.extend(open.into_iter().map(|record| match log {
+    logged.extend(unfinished.into_iter().map(|record| match log {
         Some(log) => (record.task, log.fill_in_record(record)),
         None => (record.task, record),
     }));
-    to_lines(tasks.into_values())
+    to_lines(logged.into_values())
 }
 
 /// Serialises records as JSON lines, stopping when a frame is full.

@@ -36,20 +36,28 @@ impl LogTail {
         }
     }
 
-    /// Sends the log from the beginning, up to the journal record `last`. The caller must send the
+    /// Sends the log from the beginning, up to the journal record `last_record`. The caller must send the
     /// end marker.
-    pub fn send_whole(&mut self, last: Lsn, items: &mut ItemWriter<impl Write>) -> io::Result<()> {
+    pub fn send_whole(
+        &mut self,
+        last_record: Lsn,
+        items: &mut ItemWriter<impl Write>,
+    ) -> io::Result<()> {
         self.file = match File::open(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             opened => Some((opened?, 0)),
         };
         items.write(&CopyItem::LogStart, &[])?;
-        self.send_lines(last, items)
+        self.send_lines(last_record, items)
     }
 
-    /// Sends the lines added since the last call, up to the journal record `last`. Resends the
+    /// Sends the lines added since the last call, up to the journal record `last_record`. Resends the
     /// whole log if the file was replaced.
-    pub fn send_new(&mut self, last: Lsn, items: &mut ItemWriter<impl Write>) -> io::Result<()> {
+    pub fn send_new(
+        &mut self,
+        last_record: Lsn,
+        items: &mut ItemWriter<impl Write>,
+    ) -> io::Result<()> {
         let open_metadata = self
             .file
             .as_ref()
@@ -58,16 +66,20 @@ impl LogTail {
         if open_metadata.map(|metadata| metadata.ino())
             == fs::metadata(&self.path).ok().map(|metadata| metadata.ino())
         {
-            return self.send_lines(last, items);
+            return self.send_lines(last_record, items);
         }
-        self.send_whole(last, items)?;
+        self.send_whole(last_record, items)?;
         items.write(&CopyItem::LogEnd, &[])
     }
 
-    /// Sends the unsent lines up to the journal record `last`. Later lines are held back.
+    /// Sends the unsent lines up to the journal record `last_record`. Later lines are held back.
     /// Otherwise, a standby that takes over could have log lines for journal records that it never
     /// received.
-    fn send_lines(&mut self, last: Lsn, items: &mut ItemWriter<impl Write>) -> io::Result<()> {
+    fn send_lines(
+        &mut self,
+        last_record: Lsn,
+        items: &mut ItemWriter<impl Write>,
+    ) -> io::Result<()> {
         let Some((file, sent_bytes)) = &mut self.file else {
             return Ok(());
         };
@@ -78,7 +90,8 @@ impl LogTail {
             line.clear();
             reader.read_until(b'\n', &mut line)?;
             let should_send = line.ends_with(b"\n")
-                && serde_json::from_slice(&line).is_ok_and(|line: NumberedLine| line.lsn <= last);
+                && serde_json::from_slice(&line)
+                    .is_ok_and(|line: NumberedLine| line.lsn <= last_record);
             if should_send {
                 chunk.extend_from_slice(&line);
             }

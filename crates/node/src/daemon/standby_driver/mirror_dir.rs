@@ -53,7 +53,7 @@ impl MirrorDir {
 
     /// Describes the local copy of the state. Returns `None` if there is no copy from which this
     /// process could become the primary.
-    pub fn copy(&self) -> Option<(MasterId, LocalCopy)> {
+    pub fn local_copy(&self) -> Option<(MasterId, LocalCopy)> {
         let (master, epoch) = self.journal_identity?;
         let mirror = match self.role.role() {
             CopyRole::Replaced(_) => return None,
@@ -75,7 +75,7 @@ impl MirrorDir {
     pub fn position(&mut self) -> io::Result<Option<MirrorPosition>> {
         let durable = self.commit()?;
         Ok(self
-            .copy()
+            .local_copy()
             .and_then(|(_, copy)| copy.mirror)
             .map(|mirror| MirrorPosition { mirror, durable }))
     }
@@ -142,7 +142,7 @@ impl MirrorDir {
             let is_large = matches!(item, CopyItem::File { bytes, .. } if bytes > LARGE_FILE_BYTES);
             if is_snapshot_end {
                 self.role.begin_snapshot()?;
-            } else if matches!(item, CopyItem::Record(_)) && !self.is_mirror(start) {
+            } else if matches!(item, CopyItem::Record(_)) && !self.has_snapshot_for(start) {
                 return Err(malformed("a record has come before the snapshot"));
             } else if is_large {
                 self.commit_and_report(start, progress)?;
@@ -152,7 +152,7 @@ impl MirrorDir {
             if is_snapshot_end {
                 self.journal_identity = Some((start.master, start.epoch));
                 self.role.set(CopyRole::Mirror(Some(start.mirror)))?;
-                self.copy().into_iter().for_each(&on_snapshot);
+                self.local_copy().into_iter().for_each(&on_snapshot);
             }
             let count = progress.borrow().items;
             // Commit in batches: after a snapshot, when no input is waiting, or when a batch is
@@ -167,7 +167,7 @@ impl MirrorDir {
         }
     }
 
-    fn is_mirror(&self, start: MirrorStart) -> bool {
+    fn has_snapshot_for(&self, start: MirrorStart) -> bool {
         *self.role.role() == CopyRole::Mirror(Some(start.mirror))
     }
 
@@ -177,7 +177,7 @@ impl MirrorDir {
         start: MirrorStart,
         progress: &watch::Sender<Progress>,
     ) -> io::Result<()> {
-        if self.is_mirror(start) {
+        if self.has_snapshot_for(start) {
             let durable = Some(self.commit()?);
             progress.send_if_modified(|progress| {
                 std::mem::replace(&mut progress.durable, durable) != durable

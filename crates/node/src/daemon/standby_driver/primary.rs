@@ -55,7 +55,7 @@ pub(in crate::daemon) struct PrimarySetup<'a> {
     /// Whether the process was told to stop.
     pub is_stopping: watch::Receiver<bool>,
     /// The last journal record written before this start.
-    pub last: Lsn,
+    pub last_record: Lsn,
 }
 
 /// State shared by a primary's background tasks and threads.
@@ -73,7 +73,7 @@ pub(super) struct PrimaryContext {
     /// The epoch at which the master last started from a copy of its state, such as a backup.
     pub copy_epoch: Epoch,
     /// The random number that identifies this process in the catalog.
-    pub process: u64,
+    pub process_id: u64,
     pub took_over_at: Option<Time>,
     /// The second of the two journal records that a master writes at startup. Every snapshot must
     /// include this record.
@@ -173,7 +173,7 @@ impl PrimaryTasks {
             source,
         })?;
         let (events, event_receiver) = mpsc::channel(EVENTS_MAX);
-        let feed = Arc::new(MirrorFeed::new(setup.last));
+        let feed = Arc::new(MirrorFeed::new(setup.last_record));
         feed.lock().deputies.clone_from(&settings.deputies);
         let context = Arc::new(PrimaryContext {
             feed: Arc::clone(&feed),
@@ -186,9 +186,9 @@ impl PrimaryTasks {
             master: master.id(),
             epoch: AtomicU32::new(master.epoch().0),
             copy_epoch: master.copy_epoch(),
-            process: config.own.process,
+            process_id: config.own.process,
             took_over_at: config.takes_over.then(|| clock.now()),
-            start_record: Lsn(setup.last.0 + 2),
+            start_record: Lsn(setup.last_record.0 + 2),
             own_key: setup.credentials.keys().last().copied(),
             events,
             settings: Mutex::new(settings),
@@ -379,7 +379,7 @@ impl PrimaryDriver {
             // process-wide timer tick, unless its deadline is less than a second away.
             let is_idle = self.links.is_empty()
                 && !self.machine.may_be_taken_over()
-                && feed.lock().last == lsn_at_last_tick;
+                && feed.lock().last_record == lsn_at_last_tick;
             let pause = self
                 .machine
                 .deadline()
@@ -389,7 +389,7 @@ impl PrimaryDriver {
                 event = events.recv() => event,
                 () = sleep(pause), if !is_idle || pause < Duration::from_secs(1) => None,
                 () = next_tick() => {
-                    lsn_at_last_tick = feed.lock().last;
+                    lsn_at_last_tick = feed.lock().last_record;
                     None
                 }
             };
@@ -427,17 +427,17 @@ impl PrimaryDriver {
 
     /// Handles one input. The caller holds the feed's lock, so the event loop cannot append a
     /// record meanwhile.
-    fn step(&mut self, now: Time, input: PrimaryInput, state: &mut FeedState) {
+    fn step(&mut self, now: Time, input: PrimaryInput, feed: &mut FeedState) {
         if let PrimaryInput::Disconnected(link) = input {
             self.links.remove(&link);
         }
-        let is_backlog_dropped = self.machine.standby_state().is_some() && state.backlog.is_none();
-        let is_reachable = state
+        let is_backlog_dropped = self.machine.standby_state().is_some() && feed.backlog.is_none();
+        let is_reachable = feed
             .standby
             .as_ref()
-            .is_none_or(|(host, ..)| !state.unreachable.contains_key(host));
+            .is_none_or(|(host, ..)| !feed.unreachable_hosts.contains_key(host));
         let inputs = [
-            Some(PrimaryInput::Appended(state.last)),
+            Some(PrimaryInput::Appended(feed.last_record)),
             Some(PrimaryInput::AllowTakeOver(
                 is_reachable && now >= self.stopping_until,
             )),
@@ -450,26 +450,26 @@ impl PrimaryDriver {
         }
         outputs
             .into_iter()
-            .for_each(|output| self.perform(output, state));
+            .for_each(|output| self.perform(output, feed));
         if !self.machine.may_be_taken_over() {
             self.stop_replies.clear();
         }
-        state.limit = self.machine.ack_limit();
-        if let Some((backlog, confirmed)) = state.backlog.as_mut().zip(self.machine.confirmed()) {
+        feed.limit = self.machine.ack_limit();
+        if let Some((backlog, confirmed)) = feed.backlog.as_mut().zip(self.machine.confirmed()) {
             backlog.release(confirmed);
         }
-        self.publish_standby_state(now, state);
+        self.publish_standby_state(now, feed);
     }
 
-    fn perform(&mut self, output: PrimaryOutput, state: &mut FeedState) {
+    fn perform(&mut self, output: PrimaryOutput, feed: &mut FeedState) {
         match output {
             PrimaryOutput::Catalog(call) => drop(self.jobs.try_send(Job::Call(call))),
             PrimaryOutput::Alone => drop(self.jobs.try_send(Job::MarkAlone)),
             PrimaryOutput::BeginMirror(link, mirror) => {
-                state.is_standby_denied = false;
-                state.backlog = Some(Backlog::after(state.last));
+                feed.is_standby_denied = false;
+                feed.backlog = Some(Backlog::after(feed.last_record));
                 // The standby's host, its state, and the last record that it has confirmed.
-                state.standby = self
+                feed.standby = self
                     .links
                     .get(&link)
                     .map(|(host, _)| (host.clone(), StandbyState::Lost, Lsn(0)));
@@ -483,7 +483,7 @@ impl PrimaryDriver {
                 self.send_link_command(link, LinkCommand::Refuse(refusal))
             }
             PrimaryOutput::Close(link) => drop(self.links.remove(&link)),
-            PrimaryOutput::EndMirror => state.backlog = None,
+            PrimaryOutput::EndMirror => feed.backlog = None,
             PrimaryOutput::AskToTakeOver(link) => {
                 self.context.is_handing_over.store(true, Ordering::Relaxed);
                 self.send_link_command(link, LinkCommand::AskToTakeOver);
@@ -495,7 +495,7 @@ impl PrimaryDriver {
                     .for_each(|reply| reply.send(refusal).unwrap_or_default());
             }
             PrimaryOutput::Replaced(record) => {
-                state.fence(SuccessorNotice::Catalog(Some(record.epoch)))
+                feed.fence(SuccessorNotice::Catalog(Some(record.epoch)))
             }
         }
     }

@@ -169,7 +169,7 @@ impl Connection {
         let process = MasterProcess {
             master: context.master,
             epoch: self.epoch(),
-            process: context.process,
+            process: context.process_id,
         };
         let take_over_age = context.took_over_at.map(|at| context.clock.now().since(at));
         write_message(
@@ -273,7 +273,7 @@ impl Connection {
         }
         drop(sender);
         let is_reached = timeout(ANSWER_TIMEOUT, answers.recv()).await == Ok(Some(()));
-        let unreachable = &mut self.context.feed.lock().unreachable;
+        let unreachable = &mut self.context.feed.lock().unreachable_hosts;
         if is_reached {
             unreachable.remove(&host);
             return Ok(Reply::Accepted);
@@ -329,7 +329,7 @@ impl Connection {
                 self.context
                     .feed
                     .lock()
-                    .refused
+                    .last_refused_host
                     .replace((now, host.to_owned(), key));
             // Warn only once while the same host keeps retrying.
             if previous_refusal.is_none_or(|(.., refused)| refused != key) {
@@ -340,7 +340,7 @@ impl Connection {
         self.context
             .feed
             .lock()
-            .refused
+            .last_refused_host
             .take_if(|(.., refused)| *refused == key);
         if master.is_some_and(|master| master != self.context.master) {
             Err(CopyRefusal::OtherProject)
@@ -380,14 +380,14 @@ impl Connection {
         recv_stream: &mut RecvStream,
     ) -> Result<(), Failure> {
         let (context, link) = (&self.context, self.id);
-        let (orders, mut command_receiver) = mpsc::channel(super::primary::EVENTS_MAX);
+        let (command_sender, mut command_receiver) = mpsc::channel(super::primary::EVENTS_MAX);
         context
             .events
             .send(Event::Connected {
                 link,
                 host,
                 position,
-                commands: orders,
+                commands: command_sender,
             })
             .await
             .ok();

@@ -42,11 +42,11 @@ pub(super) fn send_mirror(
     output: PipeWriter,
 ) -> io::Result<()> {
     let mut sender = Sender::new(context, ItemWriter::new(output));
-    let (last, peer_digests) = match resume_after {
-        Some(last) => (last, peer_digests),
+    let (last_record, peer_digests) = match resume_after {
+        Some(last_record) => (last_record, peer_digests),
         None => sender.send_snapshot(peer_digests)?,
     };
-    sender.send_changes(Cursor::new(last, peer_digests), last)
+    sender.send_changes(Cursor::new(last_record, peer_digests), last_record)
 }
 
 struct Sender<'a> {
@@ -73,7 +73,7 @@ impl Sender<'_> {
         &mut self,
         peer_digests: BTreeSet<Digest>,
     ) -> io::Result<(Lsn, BTreeSet<Digest>)> {
-        let (records, last) = self.read_journal()?;
+        let (records, last_record) = self.read_journal()?;
         self.send_settings()?;
         // A file may have been deleted since the journal was read. Skipping it is safe, because the
         // master only deletes a file after a newer journal record has made the file unnecessary.
@@ -87,15 +87,15 @@ impl Sender<'_> {
                 sent.insert(digest);
             }
         }
-        self.log.send_whole(last, &mut self.items)?;
+        self.log.send_whole(last_record, &mut self.items)?;
         for record in records {
             self.items.write(&CopyItem::SnapshotRecord, &record)?;
         }
-        self.items.write(&CopyItem::SnapshotEnd(last), &[])?;
+        self.items.write(&CopyItem::SnapshotEnd(last_record), &[])?;
         for digest in peer_digests.difference(&sent) {
             self.items.write(&CopyItem::Forget(*digest), &[])?;
         }
-        Ok((last, sent))
+        Ok((last_record, sent))
     }
 
     /// Returns the journal's records, at least up to its current end, and the number of the last
@@ -103,7 +103,7 @@ impl Sender<'_> {
     fn read_journal(&self) -> io::Result<(Vec<Vec<u8>>, Lsn)> {
         let feed = &self.context.feed;
         let mut state = feed.lock();
-        let required_lsn = state.last.max(self.context.start_record);
+        let required_lsn = state.last_record.max(self.context.start_record);
         while state.durable < required_lsn {
             self.items.output.check_open()?;
             state = feed.wait(state, POLL_INTERVAL);
@@ -114,8 +114,11 @@ impl Sender<'_> {
             let read = journal::read(&self.context.dir.join(state::JOURNAL_DIR))
                 .and_then(Iterator::collect::<Result<Vec<_>, _>>);
             match read.map(|records| (records.last().map(|(lsn, _)| *lsn), records)) {
-                Ok((Some(last), records)) if last >= required_lsn => {
-                    return Ok((records.into_iter().map(|(_, bytes)| bytes).collect(), last));
+                Ok((Some(last_record), records)) if last_record >= required_lsn => {
+                    return Ok((
+                        records.into_iter().map(|(_, bytes)| bytes).collect(),
+                        last_record,
+                    ));
                 }
                 Ok(_) => {}
                 Err(read_error) => error = io::Error::other(read_error),
@@ -124,15 +127,15 @@ impl Sender<'_> {
         Err(error)
     }
 
-    /// Sends the journal records after `last`, and their files, until the pipe closes.
-    fn send_changes(&mut self, mut cursor: Cursor, mut last: Lsn) -> io::Result<()> {
+    /// Sends the journal records after `last_record`, and their files, until the pipe closes.
+    fn send_changes(&mut self, mut cursor: Cursor, mut last_record: Lsn) -> io::Result<()> {
         let (feed, clock) = (&self.context.feed, self.context.clock);
         let mut next_poll = clock.now();
         loop {
             if clock.now() >= next_poll {
                 self.items.output.check_open()?;
                 self.send_settings()?;
-                self.log.send_new(last, &mut self.items)?;
+                self.log.send_new(last_record, &mut self.items)?;
                 next_poll = clock.now() + Span(POLL_INTERVAL.as_micros() as u64);
             }
             self.items.output.flush()?;
@@ -158,7 +161,7 @@ impl Sender<'_> {
                     }
                     Step::Record(lsn, bytes) => {
                         self.items.write(&CopyItem::Record(lsn), &bytes)?;
-                        last = lsn;
+                        last_record = lsn;
                     }
                     Step::Forget(digest) => self.items.write(&CopyItem::Forget(digest), &[])?,
                 }

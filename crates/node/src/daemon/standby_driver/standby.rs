@@ -46,12 +46,13 @@ pub(in crate::daemon) async fn run_standby(
         report_ready(common, &credentials, listener.as_ref())?,
         address,
     );
-    let (clock, process_number, copy) = (Clock::start(), state::random_number(), dir.copy());
+    let (clock, process_number, local_copy) =
+        (Clock::start(), state::random_number(), dir.local_copy());
     let machine = Standby::new(
         clock.now(),
         options.project.clone(),
         process_number,
-        copy.map(|(_, copy)| copy),
+        local_copy.map(|(_, local_copy)| local_copy),
     );
     let dir = Arc::new(Mutex::new(dir));
     let (events, event_receiver) = mpsc::channel(EVENTS_MAX);
@@ -69,7 +70,7 @@ pub(in crate::daemon) async fn run_standby(
     };
     tasks.spawn("follower", follower.run());
     let is_promoted = tokio::select! {
-        () = drive(machine, clock, &catalog, copy.map(|(master, _)| master), event_receiver) => true,
+        () = drive(machine, clock, &catalog, local_copy.map(|(master, _)| master), event_receiver) => true,
         () = refuse_links(listener.as_mut()) => false,
         () = context.shutdown() => false,
     };

@@ -27,13 +27,13 @@ pub(super) struct StateWriter {
     pub store: Arc<ContentStore>,
     journal: CompactingJournal<DurableState>,
     /// The last record that was appended.
-    last: Lsn,
+    last_record: Lsn,
     /// The records received so far for an incomplete snapshot.
     snapshot: Vec<Vec<u8>>,
     /// A replacement event log that is still being received.
     new_log: Option<File>,
     /// The files referenced by records appended since the last commit.
-    unsynced: BTreeSet<Digest>,
+    unsynced_files: BTreeSet<Digest>,
 }
 
 impl StateWriter {
@@ -48,8 +48,8 @@ impl StateWriter {
                 SmallFiles::Separate,
             )?
             .0,
-            unsynced: BTreeSet::new(),
-            last: opened.journal.durable(),
+            unsynced_files: BTreeSet::new(),
+            last_record: opened.journal.durable(),
             journal: CompactingJournal::new(opened.journal, Some(dir.join(event_log::FILE_NAME))),
             snapshot: Vec::new(),
             new_log: None,
@@ -62,18 +62,18 @@ impl StateWriter {
         (self.snapshot, self.new_log) = (Vec::new(), None);
     }
 
-    /// Stores an item. For a file, reads its chunks from `items` and calls `on_part` for each.
+    /// Stores an item. For a file, reads its chunks from `items` and calls `on_chunk` for each.
     pub fn apply(
         &mut self,
         item: CopyItem,
         payload: Vec<u8>,
         items: &mut ItemReader<impl Read>,
-        on_part: &dyn Fn(),
+        on_chunk: &dyn Fn(),
     ) -> io::Result<()> {
         match item {
             CopyItem::Deputies(keys) => settings::save_deputies(&self.dir, &keys),
             CopyItem::Settings(settings) => settings::save(&self.dir, &settings),
-            CopyItem::File { digest, bytes } => self.store_file(digest, bytes, items, on_part),
+            CopyItem::File { digest, bytes } => self.store_file(digest, bytes, items, on_chunk),
             CopyItem::Forget(digest) => self
                 .store
                 .remove(digest)
@@ -102,10 +102,10 @@ impl StateWriter {
                 Ok(())
             }
             CopyItem::SnapshotEnd(last) => self.install_snapshot(last),
-            CopyItem::Record(lsn) if lsn.0 == self.last.0 + 1 => {
-                self.unsynced.extend(decode_record(&payload)?.files());
+            CopyItem::Record(lsn) if lsn.0 == self.last_record.0 + 1 => {
+                self.unsynced_files.extend(decode_record(&payload)?.files());
                 self.journal.append(&payload);
-                self.last = lsn;
+                self.last_record = lsn;
                 Ok(())
             }
             CopyItem::Record(_)
@@ -117,8 +117,8 @@ impl StateWriter {
 
     /// Makes all records durable, and returns the number of the last record.
     pub fn commit(&mut self) -> io::Result<Lsn> {
-        self.store.make_durable(&self.unsynced)?;
-        self.unsynced.clear();
+        self.store.make_durable(&self.unsynced_files)?;
+        self.unsynced_files.clear();
         self.journal.commit().map_err(io::Error::other)?;
         self.journal.maintain();
         // If this standby used to be the primary, its store still has segments (large files into
@@ -133,11 +133,11 @@ impl StateWriter {
         digest: Digest,
         bytes: u64,
         items: &mut ItemReader<impl Read>,
-        on_part: &dyn Fn(),
+        on_chunk: &dyn Fn(),
     ) -> io::Result<()> {
         let mut writer = self.store.writer(bytes).map_err(io::Error::other)?;
         items.read_file(bytes, |part| {
-            on_part();
+            on_chunk();
             writer.write_all(part).map_err(io::Error::other)
         })?;
         match writer.finish(Some(digest)) {
@@ -159,7 +159,7 @@ impl StateWriter {
         let replaced = self
             .journal
             .replace(std::mem::take(&mut self.snapshot), last);
-        self.last = self.journal.durable();
+        self.last_record = self.journal.durable();
         replaced.map_err(io::Error::other)?;
         self.replace_log()
     }

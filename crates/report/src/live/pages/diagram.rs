@@ -24,10 +24,11 @@ pub(super) fn diagram(federation: &Federation<'_>, warnings: &BTreeSet<Warning>)
     let mut elements = vec![replica_row(replicas), heading((MARGIN_PX, top), "projects")];
     elements.push(heading((MARGIN_PX + COLUMN_PX, top), "sites"));
     let mut link_table = Table::new("Links", ["from", "to site", "running there"]);
-    for ((from, to), (start, class, running)) in edges(federation, &corners, project_corner) {
+    for ((from, to), (start, class, running)) in collect_links(federation, &corners, project_corner)
+    {
         link_table.push([from.to_owned(), to.to_owned(), count(running)]);
         let is_silent = federation.sites[to].summary.is_silent;
-        elements.push(edge(start, corners[to], &class, running, is_silent));
+        elements.push(draw_link(start, corners[to], &class, running, is_silent));
     }
     for (row, project) in federation.projects.iter().enumerate().take(BOXES_MAX) {
         let (phases, standby) = (project.phases(), &project.overview.status.standby);
@@ -51,13 +52,13 @@ pub(super) fn diagram(federation: &Federation<'_>, warnings: &BTreeSet<Warning>)
         ];
         let corner = project_corner(row);
         let is_warned = has_warning(Subject::Project(project.name.clone()));
-        elements.push(node(corner, &lines, is_warned));
+        elements.push(draw_box(corner, &lines, is_warned));
         elements.push(rectangle(&color_classes(row), corner, 6.0, BOX_HEIGHT_PX));
     }
     for (name, corner) in &corners {
         let site = &federation.sites[name];
         let is_warned = has_warning(Subject::Site((*name).to_owned()));
-        elements.push(site_node(*corner, site, is_warned));
+        elements.push(draw_site_box(*corner, site, is_warned));
     }
     let rows = federation.projects.len().clamp(1, BOXES_MAX);
     let bottom = corners
@@ -89,8 +90,8 @@ pub(super) fn diagram(federation: &Federation<'_>, warnings: &BTreeSet<Warning>)
 fn place_sites<'a>(federation: &Federation<'a>, top: f64) -> BTreeMap<&'a str, Corner> {
     // Each project reports the site's parent, or "" for a direct link. `min` prefers "".
     let parent_of = |name: &str| {
-        let shares = &federation.sites.get(name)?.shares;
-        let parents = shares.iter().map(|share| share.parent_site);
+        let loads = &federation.sites.get(name)?.project_loads;
+        let parents = loads.iter().map(|load| load.parent_site);
         parents
             .min()
             .filter(|parent| federation.sites.contains_key(parent))
@@ -125,37 +126,35 @@ fn place_sites<'a>(federation: &Federation<'a>, top: f64) -> BTreeMap<&'a str, C
 
 /// Returns the links to draw, keyed by `(from, to)`. Each value holds the corner of the source box,
 /// the CSS class and the number of running tasks.
-fn edges<'a>(
+fn collect_links<'a>(
     federation: &Federation<'a>,
     corners: &BTreeMap<&'a str, Corner>,
     project_corner: impl Fn(usize) -> Corner,
 ) -> BTreeMap<(&'a str, &'a str), (Corner, String, u64)> {
     let mut edges = BTreeMap::new();
     for name in corners.keys() {
-        for project_share in &federation.sites[name].shares {
-            let (from, start, class) = match corners.get(project_share.parent_site) {
-                Some(parent) => (project_share.parent_site, *parent, "below".to_owned()),
-                None if project_share.parent_site.is_empty()
-                    && project_share.project < BOXES_MAX =>
-                {
-                    let project = federation.projects[project_share.project].name.as_str();
+        for project_load in &federation.sites[name].project_loads {
+            let (from, start, class) = match corners.get(project_load.parent_site) {
+                Some(parent) => (project_load.parent_site, *parent, "below".to_owned()),
+                None if project_load.parent_site.is_empty() && project_load.project < BOXES_MAX => {
+                    let project = federation.projects[project_load.project].name.as_str();
                     (
                         project,
-                        project_corner(project_share.project),
-                        color_classes(project_share.project),
+                        project_corner(project_load.project),
+                        color_classes(project_load.project),
                     )
                 }
                 None => continue,
             };
             let (.., running) = edges.entry((from, *name)).or_insert((start, class, 0_u64));
-            *running = running.saturating_add(project_share.load.running);
+            *running = running.saturating_add(project_load.load.running);
         }
     }
     edges
 }
 
 /// Draws a curved link between two boxes. Its width grows with the logarithm of `running`.
-fn edge(from: Corner, to: Corner, class: &str, running: u64, is_silent: bool) -> Markup {
+fn draw_link(from: Corner, to: Corner, class: &str, running: u64, is_silent: bool) -> Markup {
     let (x0, y0) = (from.0 + BOX_WIDTH_PX, from.1 + BOX_HEIGHT_PX / 2.0);
     // If both sites are in the last column, connect their right edges.
     let x1 = if from.0 < to.0 { to.0 } else { x0 };
@@ -166,14 +165,14 @@ fn edge(from: Corner, to: Corner, class: &str, running: u64, is_silent: bool) ->
     let [x0, y0, x1, y1, bend] = [x0, y0, x1, y1, bend].map(px);
     let silent = if is_silent { " silent" } else { "" };
     tag("path")
-        .with("class", format!("edge {class}{silent}"))
-        .at("stroke-width", 1.5 + (running as f64).ln_1p())
-        .with("d", format!("M{x0} {y0}C{bend} {y0} {bend} {y1} {x1} {y1}"))
+        .attr("class", format!("edge {class}{silent}"))
+        .coord("stroke-width", 1.5 + (running as f64).ln_1p())
+        .attr("d", format!("M{x0} {y0}C{bend} {y0} {bend} {y1} {x1} {y1}"))
         .empty()
 }
 
 /// Draws a site's box, with a bar that shows the cores that each project uses.
-fn site_node(corner: Corner, site: &Site<'_>, has_warning: bool) -> Markup {
+fn draw_site_box(corner: Corner, site: &Site<'_>, has_warning: bool) -> Markup {
     let summary = site.summary;
     let size = if summary.is_silent {
         "silent".to_owned()
@@ -189,23 +188,23 @@ fn site_node(corner: Corner, site: &Site<'_>, has_warning: bool) -> Markup {
     let (width, mut left, top) = (BOX_WIDTH_PX - 32.0, corner.0 + 16.0, corner.1 + 53.0);
     let track = rectangle("track", (left, top), width, 10.0);
     let end = left + width;
-    let parts = site.shares.iter().map(|project_share| {
+    let parts = site.project_loads.iter().map(|project_load| {
         let part_width = (width
             * share(
-                project_share.load.cores_milli as f64,
+                project_load.load.cores_milli as f64,
                 summary.cores_milli as f64,
             ))
         .min(end - left);
         left += part_width;
         rectangle(
-            &color_classes(project_share.project),
+            &color_classes(project_load.project),
             (left - part_width, top),
             part_width,
             10.0,
         )
     });
     all([
-        node(corner, &[summary.site.clone(), size], has_warning),
+        draw_box(corner, &[summary.site.clone(), size], has_warning),
         track,
         all(parts),
     ])
@@ -238,7 +237,7 @@ fn replica_row(replicas: &[(String, Option<&str>)]) -> Markup {
 
 /// Draws a box of text. The first line is the title (CSS class `direct`), and the other lines are
 /// styled like axis labels (`tick`).
-fn node(corner: Corner, lines: &[String], has_warning: bool) -> Markup {
+fn draw_box(corner: Corner, lines: &[String], has_warning: bool) -> Markup {
     let class = if has_warning { "node warned" } else { "node" };
     let lines = lines.iter().enumerate().map(|(row, line)| {
         let (class, max_chars) = if row == 0 {
@@ -271,18 +270,18 @@ fn heading((left, top): Corner, text: &str) -> Markup {
 
 fn label(x: f64, y: f64, class: &str, text: &str) -> Markup {
     tag("text")
-        .with("class", class)
-        .at("x", x)
-        .at("y", y)
+        .attr("class", class)
+        .coord("x", x)
+        .coord("y", y)
         .text(text)
 }
 
 fn rectangle(class: &str, (x, y): Corner, width: f64, height: f64) -> Markup {
-    let shape = tag("rect").with("class", class).at("x", x).at("y", y);
+    let shape = tag("rect").attr("class", class).coord("x", x).coord("y", y);
     shape
-        .at("width", width)
-        .at("height", height)
-        .at("rx", 3.0)
+        .coord("width", width)
+        .coord("height", height)
+        .coord("rx", 3.0)
         .empty()
 }
 

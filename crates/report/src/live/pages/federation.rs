@@ -117,20 +117,23 @@ fn shares(federation: &Federation<'_>) -> [Markup; 2] {
             count(summary.workers),
             cores(summary.cores_milli),
         ];
-        let active_shares = site.shares.iter().filter(|share| share.load.running > 0);
-        for project_share in active_shares.clone() {
+        let active_loads = site
+            .project_loads
+            .iter()
+            .filter(|share| share.load.running > 0);
+        for project_load in active_loads.clone() {
             let (row, project) = (
                 table.rows.len(),
-                &federation.projects[project_share.project].name,
+                &federation.projects[project_load.project].name,
             );
             let used = percent(share(
-                project_share.load.cores_milli as f64,
+                project_load.load.cores_milli as f64,
                 summary.cores_milli as f64,
             ));
             let cells = [
                 project.clone(),
-                count(project_share.load.running),
-                cores(project_share.load.cores_milli),
+                count(project_load.load.running),
+                cores(project_load.load.cores_milli),
                 used,
             ];
             table.push(site_cells.iter().cloned().chain(cells));
@@ -142,8 +145,8 @@ fn shares(federation: &Federation<'_>) -> [Markup; 2] {
                 format!("/p/{project}/tasks?state=running&site={name}"),
             );
         }
-        if active_shares.count() == 0 {
-            let cells = if site.shares.is_empty() || summary.is_silent {
+        if active_loads.count() == 0 {
+            let cells = if site.project_loads.is_empty() || summary.is_silent {
                 ["unknown", "\u{2013}", "\u{2013}", "\u{2013}"]
             } else {
                 ["none", "0", "0", "0.0 %"]

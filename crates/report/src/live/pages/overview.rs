@@ -39,7 +39,7 @@ pub fn overview(project: &LiveProject, query: &str) -> Markup {
 
 fn headline(class: &str, label: &str, value: Markup) -> Markup {
     let parts = [tag("dt").text(label), tag("dd").holding([value])];
-    tag("div").with("class", class).holding(parts)
+    tag("div").attr("class", class).holding(parts)
 }
 
 fn phases(project: &LiveProject) -> Markup {
@@ -48,8 +48,8 @@ fn phases(project: &LiveProject) -> Markup {
         let list_url = address("tasks", &[("state", phase.as_str())]);
         let label = format!("{tasks} {}", phase.label());
         let number = tag("a")
-            .with("href", list_url)
-            .with("aria-label", label)
+            .attr("href", list_url)
+            .attr("aria-label", label)
             .text(count(tasks));
         headline(phase.as_str(), phase.label(), number)
     });
@@ -61,7 +61,7 @@ fn phases(project: &LiveProject) -> Markup {
         )
     });
     tag("dl")
-        .with("class", "headlines phases")
+        .attr("class", "headlines phases")
         .holding(shown.chain(forgotten))
 }
 
@@ -86,7 +86,7 @@ fn key_numbers(project: &LiveProject) -> Markup {
         .into_iter()
         .filter(|_| project.overview.status.activity.is_some());
     tag("dl")
-        .with("class", "headlines minor")
+        .attr("class", "headlines minor")
         .holding(site_headlines.chain([
             headline(
                 "rate",
@@ -109,7 +109,7 @@ fn history_section(project: &LiveProject, window: &str) -> Markup {
     let choices = WINDOWS.map(|(name, label, _)| {
         nav_link(&address("", &[("window", name)]), label, name == *window)
     });
-    let choices = tag("nav").with("aria-label", "Time shown").holding(choices);
+    let choices = tag("nav").attr("aria-label", "Time shown").holding(choices);
     section("History", [choices, figure.draw("live").html()])
 }
 

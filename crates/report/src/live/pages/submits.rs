@@ -33,7 +33,7 @@ pub(super) fn submits(project: &LiveProject) -> Markup {
     let items = submits
         .into_iter()
         .filter_map(|submit| item(project, submit));
-    let list = tag("ul").with("class", "submits").holding(items);
+    let list = tag("ul").attr("class", "submits").holding(items);
     section("Submits", [list].into_iter().chain(other_open))
 }
 
@@ -64,10 +64,10 @@ fn item(project: &LiveProject, submit: &SubmitProgress) -> Option<Markup> {
     let retried = (submit.retried > 0)
         .then(|| tag("span").text(format!("{} submitted again", count(submit.retried))));
     let end = tag("span")
-        .with("class", "end")
+        .attr("class", "end")
         .text(describe_end(project, submit));
     Some(tag("li").holding([
-        tag("p").with("class", "title").holding(title),
+        tag("p").attr("class", "title").holding(title),
         progress_bar(submit),
         tag("p").holding(counts.chain(retried).chain([end])),
     ]))
@@ -88,18 +88,18 @@ fn progress_bar(submit: &SubmitProgress) -> Markup {
         .map(|(class, tasks)| {
             let width = format!("width:{:.2}%", 100.0 * share(tasks as f64, total));
             tag("span")
-                .with("class", class)
-                .with("style", width)
+                .attr("class", class)
+                .attr("style", width)
                 .holding([])
         });
     let ended = 1.0 - share(submit.open as f64, total);
     tag("div")
-        .with("class", "bar")
-        .with("role", "progressbar")
-        .with(
+        .attr("class", "bar")
+        .attr("role", "progressbar")
+        .attr(
             "aria-label",
             format!("{} of the tasks have ended", percent(ended)),
         )
-        .with("aria-valuenow", (100.0 * ended).floor())
+        .attr("aria-valuenow", (100.0 * ended).floor())
         .holding(parts)
 }

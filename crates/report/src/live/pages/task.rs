@@ -49,7 +49,7 @@ pub fn task(record: Option<&TaskRecord>, output: &LiveOutput, history: &[String]
 /// indicator gets its own line.
 fn preformatted(text: &str) -> Markup {
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
-    tag("pre").with("tabindex", "0").text(text)
+    tag("pre").attr("tabindex", "0").text(text)
 }
 
 fn details_table(record: &TaskRecord) -> Table {

@@ -14,7 +14,7 @@ use crate::table::Table;
 /// The filter of the task list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TaskListFilter {
-    pub kind: PhaseFilter,
+    pub phase_filter: PhaseFilter,
     /// The task ID at which the page starts.
     pub from: u64,
     /// Selects tasks with all of these words in their site, host, category, command or standard
@@ -27,9 +27,9 @@ pub struct TaskListFilter {
     /// Selects the batch of submitted tasks that starts with this task.
     pub submit: Option<TaskId>,
     /// Selects tasks that failed with the same message as this task.
-    pub like: Option<TaskId>,
+    pub failed_like: Option<TaskId>,
     /// Selects tasks that wait in the same queue as this task.
-    pub queue: Option<TaskId>,
+    pub queued_with: Option<TaskId>,
 }
 
 /// A filter on the phase of tasks.
@@ -64,7 +64,7 @@ impl TaskListFilter {
         let value = |name| query_value(query, name).unwrap_or_default();
         let task = |name| value(name).parse().ok().map(TaskId);
         TaskListFilter {
-            kind: PhaseFilter::all()
+            phase_filter: PhaseFilter::all()
                 .find(|kind| kind.name() == value("state"))
                 .unwrap_or(PhaseFilter::All),
             from: task("from").map_or(1, |task| task.0),
@@ -72,8 +72,8 @@ impl TaskListFilter {
             site: value("site"),
             worker: value("worker"),
             submit: task("submit"),
-            like: task("like"),
-            queue: task("queue"),
+            failed_like: task("like"),
+            queued_with: task("queue"),
         }
     }
 
@@ -83,13 +83,13 @@ impl TaskListFilter {
             let texts = [&record.site, &record.host, &record.category, &record.stderr];
             texts.into_iter().chain(&record.command)
         };
-        let kind_matches = match self.kind {
+        let phase_matches = match self.phase_filter {
             PhaseFilter::All => true,
             PhaseFilter::Open => [TaskState::Waiting, TaskState::Running].contains(&record.state),
             PhaseFilter::In(phase) => record.phase() == phase,
         };
         let locations = [(&self.site, &record.site), (&self.worker, &record.host)];
-        kind_matches
+        phase_matches
             && locations
                 .iter()
                 .all(|(expected, actual)| expected.is_empty() || expected == actual)
@@ -101,12 +101,12 @@ impl TaskListFilter {
     fn fields(&self) -> [(&'static str, String); 7] {
         let task = |task: Option<TaskId>| task.map(|task| task.0.to_string()).unwrap_or_default();
         [
-            ("state", self.kind.name().to_owned()),
+            ("state", self.phase_filter.name().to_owned()),
             ("site", self.site.clone()),
             ("worker", self.worker.clone()),
             ("submit", task(self.submit)),
-            ("like", task(self.like)),
-            ("queue", task(self.queue)),
+            ("like", task(self.failed_like)),
+            ("queue", task(self.queued_with)),
             ("words", self.words.clone()),
         ]
     }
@@ -122,11 +122,11 @@ impl TaskListFilter {
 
     /// Renders the links and the search form that change the filter.
     fn controls(&self) -> Markup {
-        let kinds = PhaseFilter::all().map(|kind| {
+        let phase_links = PhaseFilter::all().map(|kind| {
             let other = TaskListFilter {
-                kind,
-                like: None,
-                queue: None,
+                phase_filter: kind,
+                failed_like: None,
+                queued_with: None,
                 ..self.clone()
             };
             let label = if let PhaseFilter::In(phase) = kind {
@@ -134,7 +134,7 @@ impl TaskListFilter {
             } else {
                 kind.name()
             };
-            nav_link(&other.address(1), label, kind == self.kind)
+            nav_link(&other.address(1), label, kind == self.phase_filter)
         });
         let fields = self.fields();
         // The search form preserves every parameter except `words`, which the user types.
@@ -163,7 +163,7 @@ impl TaskListFilter {
             tag("p").holding([text(format!("Only {}. ", active_filters.join(", "))), all])
         });
         tag("div").holding([
-            tag("nav").with("aria-label", "Phases").holding(kinds),
+            tag("nav").attr("aria-label", "Phases").holding(phase_links),
             search_form(
                 "tasks",
                 &preserved,
@@ -215,7 +215,7 @@ pub fn tasks(
 
 /// Groups the failures on this page by message.
 fn failure_summary(filter: &TaskListFilter, records: &[TaskRecord]) -> Markup {
-    if filter.kind != PhaseFilter::In(Phase::Failed) || records.is_empty() {
+    if filter.phase_filter != PhaseFilter::In(Phase::Failed) || records.is_empty() {
         return Markup::default();
     }
     let mut history = History::default();

@@ -21,7 +21,7 @@ pub(in crate::scheduler) struct CpuSpeed {
     /// moment up to which that total is counted.
     skipped_for: (Span, Time),
     /// The number of queued tasks when the site was last skipped.
-    queued: u64,
+    queued_at_last_skip: u64,
     /// The cores and GPUs of each kind of worker that the site has had.
     worker_kinds: BTreeSet<(u32, u32)>,
 }
@@ -39,8 +39,8 @@ impl CpuSpeed {
 
     /// Compares a run time at this site with the `reference` run times at another site.
     /// `other_mean` is the mean of that site's own `run_time_ratio`.
-    pub(super) fn add(&mut self, wall: Span, reference: LogMean, other_mean: i64) {
-        self.run_time_ratio.add(log_of(wall.0) - reference.mean);
+    pub(super) fn add(&mut self, run_time: Span, reference: LogMean, other_mean: i64) {
+        self.run_time_ratio.add(log_of(run_time.0) - reference.mean);
         let ratio = self.run_time_ratio;
         // If tasks are getting longer, each new run exceeds the earlier runs elsewhere, so every
         // site seems slow. Subtracting the other site's apparent slowdown cancels this effect.
@@ -62,17 +62,20 @@ impl CpuSpeed {
     /// wait), the measurements are reset so that the site is tried again. The reset waits for a new
     /// batch of tasks, because a slow task does most harm at the end of a batch.
     pub fn record_skip(&mut self, now: Time, until: Time, turnaround: Span, queued: u64) {
-        let (total, counted_until) = self.skipped_for;
+        let (skipped_time, counted_until) = self.skipped_for;
         self.skipped_for = (
-            total + until.since(now.max(counted_until)),
+            skipped_time + until.since(now.max(counted_until)),
             until.max(counted_until),
         );
-        let turnarounds = (self.run_time_ratio.count as u64 / 2).clamp(1, SKIPPED_TURNAROUNDS_MAX);
+        let turnarounds_to_skip =
+            (self.run_time_ratio.count as u64 / 2).clamp(1, SKIPPED_TURNAROUNDS_MAX);
         // Assume a new batch if the queue has doubled, or if no task has skipped the site for a
         // whole turnaround.
-        let is_new_batch = queued >= 2 * std::mem::replace(&mut self.queued, queued).max(1)
+        let is_new_batch = queued
+            >= 2 * std::mem::replace(&mut self.queued_at_last_skip, queued).max(1)
             || now > counted_until + turnaround;
-        if is_new_batch && self.slowdown > 0 && total.0 / turnarounds > turnaround.0 {
+        if is_new_batch && self.slowdown > 0 && skipped_time.0 / turnarounds_to_skip > turnaround.0
+        {
             self.reset_measurements();
         }
     }

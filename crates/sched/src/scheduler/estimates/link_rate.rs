@@ -30,11 +30,11 @@ impl LinkRate {
         // Old measurements fade with the link's busy time, not with the number of transfers. For
         // example, ten transfers that end together fade them only once, because the first call gets
         // all the busy time and the other nine get almost none.
-        let busy = self.busy_time(now).0;
+        let new_busy_micros = self.busy_time(now).0;
         // `finished.1` is the busy time recorded so far. If that is 100 s and this transfer adds 10
         // s, the recorded bytes and time both shrink by a tenth. They never shrink by more than a
         // quarter.
-        let decay = |sum: u64| sum - scale(sum, busy, self.finished.1.0).min(sum / 4);
+        let decay = |sum: u64| sum - scale(sum, new_busy_micros, self.finished.1.0).min(sum / 4);
         self.finished = (
             decay(self.finished.0).saturating_add(bytes),
             Span(decay(self.finished.1.0)) + self.busy_time(now),

@@ -2,7 +2,7 @@
 //! detect every mutant (a deliberately injected bug). A prefix such as `c4_` names a guarantee in
 //! `docs/reference/guarantees.md`.
 
-use super::{FaultMode, run_seed, run_seeds};
+use super::{MutantMode, run_seed, run_seeds};
 use crate::catalog::conditions::CatalogMutant;
 
 #[test]
@@ -35,9 +35,9 @@ fn t1_the_same_seed_gives_the_same_chaos_run() {
 
 /// Asserts that some seed detects the mutant, and that the same seed passes without it.
 fn assert_caught(mutant: CatalogMutant) {
-    let failing_seed = (0..60).find(|seed| run_seed(*seed, mutant, FaultMode::Injected).is_err());
+    let failing_seed = (0..60).find(|seed| run_seed(*seed, mutant, MutantMode::Injected).is_err());
     let seed = failing_seed.unwrap_or_else(|| panic!("no seed finds {mutant:?}"));
-    run_seed(seed, mutant, FaultMode::NotInjected)
+    run_seed(seed, mutant, MutantMode::NotInjected)
         .unwrap_or_else(|error| panic!("seed {seed} fails without the mutant: {error}"));
 }
 

@@ -16,7 +16,7 @@ use muster_proto::{Span, TaskId};
 
 use super::TopologyBuilder;
 use super::submits::{
-    EarlierSubmit, SubmitContext, draw_body, draw_dependency_kind, draw_template, work_max,
+    EarlierSubmit, SubmitContext, draw_body, draw_output_dependency, draw_template, work_max,
 };
 use crate::chaos::focus::template_favours;
 use crate::checkers::Feature;
@@ -38,11 +38,11 @@ impl TopologyBuilder {
             step_count
         };
         let failure_permille = *rng.pick(&[0, 0, 0, 50]);
-        let mut template = self.draw_steered_step(rng, context, typical_run_us);
+        let mut template = self.draw_steered_template(rng, context, typical_run_us);
         let mut submits = Vec::new();
         for step in 0..step_count {
             if rng.permille(200) {
-                template = self.draw_steered_step(rng, context, typical_run_us);
+                template = self.draw_steered_template(rng, context, typical_run_us);
             }
             let mut tasks = Vec::new();
             for chain in 0..chain_count {
@@ -72,30 +72,35 @@ impl TopologyBuilder {
             // submits with the same template would be counted together, so draw a new template if
             // this one limits concurrency or start rate.
             if template.running_max.is_some() || template.start_interval.is_some() {
-                template = self.draw_steered_step(rng, context, typical_run_us);
+                template = self.draw_steered_template(rng, context, typical_run_us);
             }
         }
         submits
     }
 
-    fn draw_steered_step(
+    fn draw_steered_template(
         &self,
         rng: &mut Rng,
         context: &SubmitContext,
         typical_run_us: u64,
     ) -> Template {
         self.focus.redraw(template_favours, || {
-            draw_step(rng, context, self.tasks_generated, typical_run_us)
+            draw_step_template(rng, context, self.tasks_generated, typical_run_us)
         })
     }
 }
 
 /// Draws the template of a step. Most templates avoid the settings that prevent leasing ahead.
-fn draw_step(rng: &mut Rng, context: &SubmitContext, number: u64, typical_run_us: u64) -> Template {
-    let mut template = draw_template(rng, context, number, typical_run_us);
+fn draw_step_template(
+    rng: &mut Rng,
+    context: &SubmitContext,
+    submit_number: u64,
+    typical_run_us: u64,
+) -> Template {
+    let mut template = draw_template(rng, context, submit_number, typical_run_us);
     if rng.permille(900) {
         while template.in_place.is_some() {
-            template = draw_template(rng, context, number, typical_run_us);
+            template = draw_template(rng, context, submit_number, typical_run_us);
         }
         (template.running_max, template.start_interval) = (None, None);
         (template.streams, template.side_effects) = (Vec::new(), false);
@@ -120,10 +125,11 @@ fn draw_step_dependencies(
         .permille(150)
         .then(|| rng.between(previous_step.first, previous_step.last));
     let to_dependency = |(dependency_index, task)| {
-        let kind = draw_dependency_kind(rng, template, previous_step, dependency_index);
+        let output_dependency =
+            draw_output_dependency(rng, template, previous_step, dependency_index);
         // If the task reads no output of its extra predecessor, it waits for a range of tasks
         // instead: from that predecessor to the last task of the previous step.
-        let last = if kind.is_none() && dependency_index > 0 {
+        let last = if output_dependency.is_none() && dependency_index > 0 {
             previous_step.last
         } else {
             task
@@ -131,7 +137,7 @@ fn draw_step_dependencies(
         Dependency {
             first: TaskId(task),
             last: TaskId(last),
-            kind: kind.unwrap_or(DependencyKind::Succeeded),
+            kind: output_dependency.unwrap_or(DependencyKind::Succeeded),
         }
     };
     (0..)

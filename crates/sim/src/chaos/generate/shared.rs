@@ -58,7 +58,7 @@ impl TopologyBuilder {
             let submit_time = if n == 0 {
                 0
             } else {
-                rng.below(CONTENTION_TIME.0 / 2)
+                rng.below(WORK_PER_MASTER.0 / 2)
             };
             self.add_busy_user(rng, master, slots, Time(submit_time));
         }
@@ -81,7 +81,7 @@ impl TopologyBuilder {
             category: format!("c{}", master.0),
             ..Template::default()
         };
-        let tasks = (0..(slots * CONTENTION_TIME.0 / run_time_us).max(1)).map(|_| {
+        let tasks = (0..(slots * WORK_PER_MASTER.0 / run_time_us).max(1)).map(|_| {
             self.tasks_generated += 1;
             let task = ChaosTask::plain(self.tasks_generated, run_time_us);
             self.total_work += Span(2 * run_time_us);
@@ -115,5 +115,5 @@ impl TopologyBuilder {
 }
 
 /// How long one master's work would take if it had all workers to itself.
-const CONTENTION_TIME: Span = Span::secs(120);
+const WORK_PER_MASTER: Span = Span::secs(120);
 const TASKS_PER_SUBMIT: usize = 1_000;

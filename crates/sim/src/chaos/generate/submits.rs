@@ -185,7 +185,7 @@ fn draw_storage(seed: u64, context: &SubmitContext, template: &Template) -> Opti
 pub(super) fn draw_template(
     rng: &mut Rng,
     context: &SubmitContext,
-    number: u64,
+    submit_number: u64,
     typical_run_us: u64,
 ) -> Template {
     let is_in_place = rng.permille(200);
@@ -209,7 +209,7 @@ pub(super) fn draw_template(
     let counted = draw_counted(rng);
     Template {
         command: draw_command(rng, is_in_place),
-        environment: vec![("SUBMIT".to_owned(), number.to_string())],
+        environment: vec![("SUBMIT".to_owned(), submit_number.to_string())],
         inputs,
         outputs,
         resources,
@@ -221,12 +221,12 @@ pub(super) fn draw_template(
         policy: draw_policy(rng, typical_run_us),
         // Give each submit its own category. In a shared category, tasks much slower than the rest
         // would always be aborted as stragglers.
-        category: format!("c{number}"),
+        category: format!("c{submit_number}"),
         grace: rng
             .permille(500)
             .then(|| Span::millis(*rng.pick(&[0, 200, 2_000, 30_000]))),
         streams: Vec::from_iter(rng.permille(100).then(|| "/dev/null".to_owned())),
-        in_place: is_in_place.then(|| shared_directory(number)),
+        in_place: is_in_place.then(|| shared_directory(submit_number)),
         running_max: rng.permille(250).then(|| rng.between(1, 5) as u32),
         start_interval: rng
             .permille(200)
@@ -246,8 +246,8 @@ pub(super) fn draw_template(
         counted,
         keep_failed: rng.permille(100).then_some(Span::secs(60)),
         side_effects: rng.permille(100),
-        prefers_bash: number.is_multiple_of(2),
-        excluded: Vec::from_iter((context.excludable.clone()).filter(|_| number % 7 == 3)),
+        prefers_bash: submit_number.is_multiple_of(2),
+        excluded: Vec::from_iter((context.excludable.clone()).filter(|_| submit_number % 7 == 3)),
         // Only Muster sets `time_need`, when a batch job ends. Users never do.
         time_need: None,
         // Send arbitrary values for `submitter` and `body_needs`, which the master must overwrite.
@@ -258,7 +258,7 @@ pub(super) fn draw_template(
         output_dir: draw_output_dir(rng),
         submit: rng
             .permille(700)
-            .then(|| SubmitKey(u128::from(number).to_le_bytes())),
+            .then(|| SubmitKey(u128::from(submit_number).to_le_bytes())),
         ..Template::default()
     }
 }
@@ -406,7 +406,7 @@ fn draw_dependencies(
         // Pick among the first eight tasks, so that several tasks read the same outputs.
         let first = rng.between(submit.first, submit.last.min(submit.first + 7));
         let mut last = first;
-        let kind = if let Some(kind) = draw_dependency_kind(rng, template, submit, n) {
+        let kind = if let Some(kind) = draw_output_dependency(rng, template, submit, n) {
             kind
         } else {
             last = submit.last.min(first + rng.below(3));
@@ -429,7 +429,7 @@ fn draw_dependencies(
 
 /// Draws a dependency that reads an output of `submit`, as a task's `n`-th dependency. Returns
 /// `None` if no output is to be read.
-pub(super) fn draw_dependency_kind(
+pub(super) fn draw_output_dependency(
     rng: &mut Rng,
     template: &Template,
     submit: &EarlierSubmit,

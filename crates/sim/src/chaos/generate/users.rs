@@ -92,7 +92,7 @@ impl TopologyBuilder {
                 .filter(|actor| actor.parents.contains(&master))
         };
         // The master's first worker can run every task.
-        let worker = children().find(|child| child.peer.role == Role::Worker);
+        let first_worker = children().find(|child| child.peer.role == Role::Worker);
         let foremen = children().filter(|child| child.peer.role == Role::Foreman);
         let sites: Vec<String> = foremen.map(|foreman| foreman.peer.site.clone()).collect();
         let workers_newest_first = self.actors_by_role.workers.iter().rev();
@@ -101,14 +101,20 @@ impl TopologyBuilder {
             .next();
         // Choose a site or host that submits may ask to avoid: the last worker's site, or else its
         // name. It must not match the first worker, or some tasks might have nowhere to run.
-        let excludable = last_worker.zip(worker).and_then(|(last_worker, worker)| {
-            let site = (last_worker.site != worker.peer.site).then_some(&last_worker.site);
-            let host = (last_worker.name != worker.peer.name).then_some(&last_worker.name);
-            site.or(host).cloned()
-        });
+        let excludable = last_worker
+            .zip(first_worker)
+            .and_then(|(last_worker, first_worker)| {
+                let site =
+                    (last_worker.site != first_worker.peer.site).then_some(&last_worker.site);
+                let host =
+                    (last_worker.name != first_worker.peer.name).then_some(&last_worker.name);
+                site.or(host).cloned()
+            });
         let mut context = SubmitContext {
             excludable,
-            worker_resources: worker.map(|worker| worker.shape).unwrap_or_default(),
+            worker_resources: first_worker
+                .map(|first_worker| first_worker.shape)
+                .unwrap_or_default(),
             tasks_max: profile.tasks_max,
             site_data: None,
             sites: sites.clone(),

@@ -94,16 +94,16 @@ fn ledger_is_within_one_percent_despite_evictions_and_restarts() {
         let (mut world, roles) = (start(seed, &generated), &generated.actors_by_role);
         let (master, _) = roles.masters[0];
         // Every minute, restart a worker, and 30 s later the master or a foreman.
-        for step in 1..12 {
-            world.run_until(at(60 * step));
+        for minute in 1..12 {
+            world.run_until(at(60 * minute));
             let (worker, _) = *rng.pick(&roles.workers);
             let is_graceful = rng.permille(500);
             if is_graceful {
                 world.drain_process(worker);
-                world.run_until(at(60 * step + 1));
+                world.run_until(at(60 * minute + 1));
             }
             world.kill_process(worker, Some(Span::secs(20)));
-            world.run_until(at(60 * step + 30));
+            world.run_until(at(60 * minute + 30));
             let foreman = *rng.pick(&roles.foremen);
             world.kill_process(
                 *rng.pick(&[master, foreman]),

@@ -122,17 +122,17 @@ pub(super) struct AttemptMetrics {
     /// The distribution of the time from the first submit until an outcome reached its user.
     pub completion_times: Quantiles,
     /// A row for each task with an outcome, if per-task rows are enabled.
-    pub tasks: Option<TaskRows>,
+    pub task_rows: Option<TaskRows>,
     /// The number of times that each worker has died, and the latest cause.
     worker_deaths: Vec<(u32, LossCause)>,
     /// The number of attempts that were leased.
-    pub assigned: u64,
+    pub leased_count: u64,
     /// The number of successful outcomes that reached their user.
-    pub received: u64,
+    pub succeeded: u64,
     pub failed: u64,
     pub losses: BTreeMap<LossCause, u64>,
     /// The core time of the runs that produced successful outcomes.
-    pub busy_core_us: u128,
+    pub success_core_us: u128,
     /// The core time of all runs, including lost runs.
     pub run_core_us: u128,
     /// Like `run_core_us`, but counts the whole slot of each run.
@@ -157,13 +157,13 @@ impl AttemptMetrics {
             groups: Groups::new(scenario),
             submit_times: SubmitTimes::default(),
             completion_times: Quantiles::new(),
-            tasks: None,
+            task_rows: None,
             worker_deaths: Vec::new(),
-            assigned: 0,
-            received: 0,
+            leased_count: 0,
+            succeeded: 0,
             failed: 0,
             losses: BTreeMap::new(),
-            busy_core_us: 0,
+            success_core_us: 0,
             run_core_us: 0,
             slot_core_us: 0,
             longest_run: Span::ZERO,
@@ -184,7 +184,7 @@ impl AttemptMetrics {
 
     /// Returns how many tasks have an outcome that reached their user.
     pub fn tasks_ended(&self) -> u64 {
-        self.received + self.failed
+        self.succeeded + self.failed
     }
 
     /// Returns the number of open attempts.
@@ -215,7 +215,7 @@ impl AttemptMetrics {
             }
             None => None,
         };
-        self.assigned += 1;
+        self.leased_count += 1;
         let open = OpenAttempt {
             attempt_no,
             leased_at: now,
@@ -394,24 +394,26 @@ impl AttemptMetrics {
                 self.latest_outcome = now;
                 let began = self.first_submit.unwrap_or_default();
                 self.completion_times.add(now.since(began));
-                self.list_task(now, master, Some(&open), outcome);
+                self.add_task_row(now, master, Some(&open), outcome);
                 self.count_outcome(now, &open, outcome);
             } else if is_new_dependency_failure {
-                self.list_task(now, master, None, outcome);
+                self.add_task_row(now, master, None, outcome);
                 self.failed += 1;
             }
         }
     }
 
     /// Adds a row for a task and its outcome, if per-task rows are enabled.
-    fn list_task(
+    fn add_task_row(
         &mut self,
         now: Time,
         master: MasterId,
         open: Option<&OpenAttempt>,
         outcome: &Outcome,
     ) {
-        let Some(tasks) = &mut self.tasks else { return };
+        let Some(tasks) = &mut self.task_rows else {
+            return;
+        };
         let task = outcome.task;
         let submitted = self.submit_times.of(TaskKey { master, task });
         let seconds = |time: Time| time.0 as f64 / 1e6;
@@ -465,16 +467,16 @@ impl AttemptMetrics {
     }
 
     fn count_success(&mut self, now: Time, open: &OpenAttempt, ran: &RunResult) {
-        self.received += 1;
+        self.succeeded += 1;
         let wall = ran.measured.wall;
         self.run_times.add(wall);
         let seconds = wall.as_secs_f64();
         self.run_time_sums.0 += seconds;
         self.run_time_sums.1 += seconds * seconds;
         let core_us = core_microseconds(open.cores_milli, wall);
-        self.busy_core_us += core_us;
+        self.success_core_us += core_us;
         if let Some(groups) = open.groups {
-            self.groups.add_result(groups, wall, core_us);
+            self.groups.add_success(groups, wall, core_us);
         }
         if let Some(ended) = open.ended_at {
             // End to user.

@@ -28,7 +28,7 @@ impl FileTraffic {
             let links = work.listed().iter().flat_map(|job| &job.links);
             for file in links
                 .flat_map(|links| &links.inputs)
-                .filter(|input| input.readers > 1 && input.writer.is_none())
+                .filter(|input| input.reader_count > 1 && input.writer.is_none())
             {
                 let input = named_input(work, file);
                 shared

@@ -47,10 +47,10 @@ struct Group {
     name: String,
     runs: u64,
     /// The number of successful results.
-    received: u64,
+    succeeded: u64,
     failed: u64,
     /// The core time of the runs that produced successful results.
-    busy_core_us: u128,
+    success_core_us: u128,
     /// The core time of all runs, including lost runs.
     run_core_us: u128,
     run_time_us: u128,
@@ -93,9 +93,9 @@ impl Groups {
             kind,
             name: name.to_owned(),
             runs: 0,
-            received: 0,
+            succeeded: 0,
             failed: 0,
-            busy_core_us: 0,
+            success_core_us: 0,
             run_core_us: 0,
             run_time_us: 0,
             waits: Quantiles::new(),
@@ -136,10 +136,10 @@ impl Groups {
     }
 
     /// Counts a successful result.
-    pub fn add_result(&mut self, groups: RunGroups, wall: Span, core_us: u128) {
+    pub fn add_success(&mut self, groups: RunGroups, wall: Span, core_us: u128) {
         self.update_groups(groups, |group| {
-            group.received += 1;
-            group.busy_core_us += core_us;
+            group.succeeded += 1;
+            group.success_core_us += core_us;
             group.run_time_us += u128::from(wall.0);
         });
     }
@@ -155,7 +155,7 @@ impl Groups {
             .index_by_name
             .get(&(GroupKind::Category, category.to_owned()))?;
         let group = &self.groups[usize::from(*index)];
-        (group.received > 0).then(|| group.run_time_us as f64 / 1e6 / group.received as f64)
+        (group.succeeded > 0).then(|| group.run_time_us as f64 / 1e6 / group.succeeded as f64)
     }
 
     /// Returns a report for each group that had runs, sorted by kind.
@@ -164,16 +164,20 @@ impl Groups {
         groups.sort_by_key(|group| group.kind);
         let report = |group: &Group| {
             let days = |core_us: u128| core_us as f64 / 86_400e6;
-            let share = group.busy_core_us as f64 / group.run_core_us as f64;
+            let useful_fraction = group.success_core_us as f64 / group.run_core_us as f64;
             GroupReport {
                 by: group.kind.name().to_owned(),
                 name: group.name.clone(),
-                received: group.received,
+                received: group.succeeded,
                 failed: group.failed,
-                lost: group.runs.saturating_sub(group.received + group.failed),
-                busy_core_days: days(group.busy_core_us),
-                lost_core_days: days(group.run_core_us.saturating_sub(group.busy_core_us)),
-                goodput: if share.is_finite() { share } else { 0.0 },
+                lost: group.runs.saturating_sub(group.succeeded + group.failed),
+                busy_core_days: days(group.success_core_us),
+                lost_core_days: days(group.run_core_us.saturating_sub(group.success_core_us)),
+                goodput: if useful_fraction.is_finite() {
+                    useful_fraction
+                } else {
+                    0.0
+                },
                 wait_p50_s: group.waits.permille(500),
                 wait_p95_s: group.waits.permille(950),
             }

@@ -32,7 +32,7 @@ pub(super) fn measure(scenario: &Scenario, world: &World<RoleMachine, RunMetrics
         .as_secs_f64();
     let available_core_us =
         (metrics.present_core_us(world.now()) - metrics.core_us_before_submit).max(1) as f64;
-    let share = |busy_s: f64| (busy_s / makespan_s).clamp(0.0, 1.0);
+    let load_of = |busy_s: f64| (busy_s / makespan_s).clamp(0.0, 1.0);
     // Watched processors and channels are `(name, ID)` pairs.
     let max_cpu_load = |role: Role| {
         let hosts = metrics
@@ -41,11 +41,11 @@ pub(super) fn measure(scenario: &Scenario, world: &World<RoleMachine, RunMetrics
             .iter()
             .filter(|processor| world.identity(processor.1).role == role);
         hosts
-            .map(|processor| share(world.processor_seconds(processor.1)))
+            .map(|processor| load_of(world.processor_seconds(processor.1)))
             .fold(0.0, f64::max)
     };
     let worker_load = (attempts.slot_core_us as f64 / available_core_us).min(1.0);
-    let mut by_name = BTreeMap::from([(SLOTS, worker_load)]);
+    let mut load_by_name = BTreeMap::from([(SLOTS, worker_load)]);
     let processors = metrics
         .watched
         .processors
@@ -60,11 +60,11 @@ pub(super) fn measure(scenario: &Scenario, world: &World<RoleMachine, RunMetrics
         .chain(channels)
         .chain(makespan_lower_bounds(scenario, metrics))
     {
-        let load = by_name.entry(name).or_default();
-        *load = load.max(share(busy_s));
+        let load = load_by_name.entry(name).or_default();
+        *load = load.max(load_of(busy_s));
     }
     // Omit loads below 1%.
-    let notable = by_name.into_iter().filter(|load| load.1 >= 0.01);
+    let notable = load_by_name.into_iter().filter(|load| load.1 >= 0.01);
     let mut loads = Vec::from_iter(notable.map(|(name, load)| ResourceLoad {
         name: name.to_owned(),
         load,
@@ -73,19 +73,19 @@ pub(super) fn measure(scenario: &Scenario, world: &World<RoleMachine, RunMetrics
     loads.truncate(LOADS_MAX);
     let most_loaded = loads
         .first()
-        .filter(|resource| is_limiting(resource))
+        .filter(|resource| can_be_bottleneck(resource))
         .map_or(NO_BOTTLENECK, |resource| &resource.name);
     Scaling {
         has_costs: scenario.costs.is_some(),
-        throughput_per_s: attempts.received as f64 / makespan_s,
-        speedup: attempts.busy_core_us as f64 / 1e6 / makespan_s,
-        efficiency: attempts.busy_core_us as f64 / available_core_us,
+        throughput_per_s: attempts.succeeded as f64 / makespan_s,
+        speedup: attempts.success_core_us as f64 / 1e6 / makespan_s,
+        efficiency: attempts.success_core_us as f64 / available_core_us,
         master_load: max_cpu_load(Role::Master),
         foreman_load: max_cpu_load(Role::Foreman),
         worker_load,
         // If the workers' slots are nearly always busy, they are the bottleneck even if a CPU, link
         // or disk has a higher load. Only the critical path takes precedence.
-        bottleneck: if worker_load >= FULL_LOAD && most_loaded != CHAIN {
+        bottleneck: if worker_load >= SATURATED_SLOT_LOAD && most_loaded != CRITICAL_PATH {
             SLOTS
         } else {
             most_loaded
@@ -97,16 +97,17 @@ pub(super) fn measure(scenario: &Scenario, world: &World<RoleMachine, RunMetrics
     }
 }
 
-fn is_limiting(resource: &ResourceLoad) -> bool {
-    resource.load >= LIMITING_SLOT_LOAD || resource.load >= LIMITING_LOAD && resource.name != SLOTS
+fn can_be_bottleneck(resource: &ResourceLoad) -> bool {
+    resource.load >= BOTTLENECK_SLOT_LOAD_MIN
+        || resource.load >= BOTTLENECK_LOAD_MIN && resource.name != SLOTS
 }
 
 /// Returns three lower bounds on the makespan that hold for any number of workers, as `(name,
 /// seconds)`: the critical path, the time of the last submit, and the limit on concurrent tasks.
 fn makespan_lower_bounds(scenario: &Scenario, metrics: &RunMetrics) -> [(&'static str, f64); 3] {
     let attempts = &metrics.attempts;
-    let (mut last_submit, mut jobs_limit_bound_s) = (Span::ZERO, 0.0_f64);
-    let (mut graph_jobs, mut category_end_s) = (Vec::new(), BTreeMap::<&String, f64>::new());
+    let (mut last_submit, mut concurrency_bound_s) = (Span::ZERO, 0.0_f64);
+    let (mut linked_jobs, mut category_end_s) = (Vec::new(), BTreeMap::<&String, f64>::new());
     for work in &scenario.work {
         let mean_s = |category: &str| attempts.groups.mean_run_time_s(category).unwrap_or(0.0);
         last_submit = last_submit.max(work.last_submit().0);
@@ -129,19 +130,19 @@ fn makespan_lower_bounds(scenario: &Scenario, metrics: &RunMetrics) -> [(&'stati
                 job.run_time.as_secs_f64()
             };
             total_s += run_s;
-            graph_jobs.extend(job.links.as_ref().map(|links| (work.table, links, run_s)));
+            linked_jobs.extend(job.links.as_ref().map(|links| (work.table, links, run_s)));
         }
         // With at most `limit` tasks at a time, the work takes at least `total_s / limit`.
-        jobs_limit_bound_s = jobs_limit_bound_s.max(
+        concurrency_bound_s = concurrency_bound_s.max(
             work.running_max
                 .map_or(0.0, |limit| total_s / f64::from(limit)),
         );
     }
     // Find the critical path through the job lists. In topological order, each job starts when its
     // last predecessor ends. A job is identified by its `[[work]]` table and its number.
-    graph_jobs.sort_by_key(|(_, links, _)| links.order);
+    linked_jobs.sort_by_key(|(_, links, _)| links.order);
     let mut earliest_end_s = BTreeMap::new();
-    for (table, links, run_s) in graph_jobs {
+    for (table, links, run_s) in linked_jobs {
         let start_s = links
             .after
             .iter()
@@ -151,7 +152,7 @@ fn makespan_lower_bounds(scenario: &Scenario, metrics: &RunMetrics) -> [(&'stati
     }
     [
         (
-            CHAIN,
+            CRITICAL_PATH,
             earliest_end_s
                 .into_values()
                 .chain(category_end_s.into_values())
@@ -163,19 +164,19 @@ fn makespan_lower_bounds(scenario: &Scenario, metrics: &RunMetrics) -> [(&'stati
                 .since(attempts.first_submit.unwrap_or_default())
                 .as_secs_f64(),
         ),
-        ("limit of `jobs`", jobs_limit_bound_s),
+        ("limit of `jobs`", concurrency_bound_s),
     ]
 }
 
 const SLOTS: &str = "slots of the workers";
-const CHAIN: &str = "longest task or chain";
+const CRITICAL_PATH: &str = "longest task or chain";
 const NO_BOTTLENECK: &str = "none: slots wait for round trips, syncs or other tasks";
 /// From this load on, the slots are the bottleneck even if a CPU, link or disk is busier.
-const FULL_LOAD: f64 = 0.9;
+const SATURATED_SLOT_LOAD: f64 = 0.9;
 /// The most loaded resource is the bottleneck only if it has at least this load.
-const LIMITING_LOAD: f64 = 0.5;
-/// The minimum load at which slots can be the bottleneck. This is higher than `LIMITING_LOAD`,
+const BOTTLENECK_LOAD_MIN: f64 = 0.5;
+/// The minimum load at which slots can be the bottleneck. This is higher than `BOTTLENECK_LOAD_MIN`,
 /// because slots are often half busy even though more workers would not help.
-const LIMITING_SLOT_LOAD: f64 = 0.7;
+const BOTTLENECK_SLOT_LOAD_MIN: f64 = 0.7;
 /// The maximum number of loads in a report.
 const LOADS_MAX: usize = 8;

@@ -21,18 +21,18 @@ const HISTOGRAM_BARS: u64 = 40;
 
 /// Returns the report of a finished run.
 ///
-/// `job_time` is the time used by each pool's batch jobs. `ended_pools` says when each pool ran out
+/// `job_time` is the time used by each pool's batch jobs. `pool_end_times_s` says when each pool ran out
 /// of workers for good. Both are keyed by pool name.
 pub(in crate::run) fn make_report(
     scenario: &Scenario,
     options: &RunOptions,
     mut world: World<RoleMachine, RunMetrics>,
     job_time: BTreeMap<String, JobTime>,
-    ended_pools: BTreeMap<String, f64>,
+    pool_end_times_s: BTreeMap<String, f64>,
     submitted: u64,
 ) -> RunReport {
-    let cost = masters_cost(&world);
-    let inputs = total_inputs_handled(&world);
+    let (master_inputs, master_ns) = masters_cost(&world);
+    let inputs_handled = total_inputs_handled(&world);
     let (events, now) = (world.event_count(), world.now());
     world.observer.attempts.count_running(now);
     let scaling = super::scaling::measure(scenario, &world);
@@ -43,23 +43,25 @@ pub(in crate::run) fn make_report(
     let core_days = core_days(&metrics, now);
 
     let (sum, squares) = attempts.run_time_sums;
-    let execution_minutes = mean_and_sd(sum, squares, attempts.received);
+    let execution_minutes = mean_and_sd(sum, squares, attempts.succeeded);
     let first_submit = attempts.first_submit.unwrap_or_default();
     let is_complete = attempts.tasks_ended() == submitted;
     let pool_names = scenario.pools.iter().map(|pool| pool.name.clone());
-    let tasks = attempts.tasks.as_ref().map(|rows| rows.complete(scenario));
+    let task_rows = attempts.task_rows.as_ref();
+    let tasks = task_rows.map(|rows| rows.complete(scenario));
+    let pool_hours = |(pool, time): (&String, _)| PoolHours::new(pool, time);
     let mut report = RunReport {
         schema: RunReport::SCHEMA,
         scenario: options.name.clone(),
         about: scenario.about.clone(),
         seed: options.seed,
-        set: options.set.clone(),
+        set: options.overrides.clone(),
         submitted,
-        assigned: attempts.assigned,
-        received: attempts.received,
+        assigned: attempts.leased_count,
+        received: attempts.succeeded,
         failed: attempts.failed,
         execution_minutes,
-        workers: metrics.workers(),
+        workers: metrics.used_worker_count(),
         machines: metrics.machines_used.len() as u64,
         losses: losses(&metrics),
         core_days,
@@ -70,36 +72,36 @@ pub(in crate::run) fn make_report(
         done: done_times(&metrics),
         groups: attempts.groups.reports(),
         is_complete,
-        ended_pools: ended_pools.into_iter().filter(|_| !is_complete).collect(),
+        ended_pools: pool_end_times_s
+            .into_iter()
+            .filter(|_| !is_complete)
+            .collect(),
         links,
         // The masters are the top of the hierarchy.
         top: MastersLoad {
             messages,
             bytes,
-            inputs: cost.0,
-            processing_s: cost.1 as f64 / 1e9,
+            inputs: master_inputs,
+            processing_s: master_ns as f64 / 1e9,
         },
         caches: caches(&metrics),
         files: metrics.file_traffic.reports(),
         latency: latency(&metrics),
         timeline: metrics.timeline.points.clone(),
         pools: pool_names.collect(),
-        pool_times: job_time
-            .iter()
-            .map(|(pool, time)| PoolHours::new(pool, time))
-            .collect(),
-        marks: metrics.marks.clone(),
+        pool_times: job_time.iter().map(pool_hours).collect(),
+        marks: metrics.event_marks.clone(),
         tasks: tasks.unwrap_or_default(),
         run_times: run_times(&metrics),
-        abort_lines: abort_lines(scenario, &attempts.groups),
+        abort_lines: straggler_thresholds(scenario, &attempts.groups),
         claims: Vec::new(),
         events,
-        inputs,
+        inputs: inputs_handled,
         wall_s: 0.0,
         event_us: 0.0,
         trace_hash: format!("{:016x}", metrics.event_hash.value()),
     };
-    report.claims = claims(scenario, &report);
+    report.claims = compare_with_published(scenario, &report);
     report
 }
 
@@ -124,8 +126,12 @@ fn core_days(metrics: &RunMetrics, now: Time) -> CoreDays {
     let attempts = &metrics.attempts;
     let available_core_us = metrics.present_core_us(now) - metrics.core_us_before_submit;
     CoreDays {
-        busy: core_days_from(attempts.busy_core_us),
-        lost: core_days_from(attempts.run_core_us.saturating_sub(attempts.busy_core_us)),
+        busy: core_days_from(attempts.success_core_us),
+        lost: core_days_from(
+            attempts
+                .run_core_us
+                .saturating_sub(attempts.success_core_us),
+        ),
         idle: core_days_from(available_core_us.saturating_sub(attempts.run_core_us)),
     }
 }
@@ -221,7 +227,7 @@ fn run_times(metrics: &RunMetrics) -> Vec<Bar> {
 }
 
 /// Returns the run time above which a task counts as a straggler, by category.
-fn abort_lines(scenario: &Scenario, groups: &Groups) -> AbortThresholds {
+fn straggler_thresholds(scenario: &Scenario, groups: &Groups) -> AbortThresholds {
     let mut thresholds = AbortThresholds::new();
     for work in &scenario.work {
         thresholds.extend(work.kinds().iter().filter_map(|kind| {
@@ -234,8 +240,8 @@ fn abort_lines(scenario: &Scenario, groups: &Groups) -> AbortThresholds {
 }
 
 /// Pairs each published figure that the scenario quotes with its simulated value.
-fn claims(scenario: &Scenario, report: &RunReport) -> Vec<PublishedFigure> {
-    let claims = scenario.claims.iter();
+fn compare_with_published(scenario: &Scenario, report: &RunReport) -> Vec<PublishedFigure> {
+    let claims = scenario.published_figures.iter();
     claims
         .filter_map(|(name, published)| {
             Some(PublishedFigure {
@@ -249,7 +255,7 @@ fn claims(scenario: &Scenario, report: &RunReport) -> Vec<PublishedFigure> {
 
 impl RunMetrics {
     /// Returns the number of workers that received a task.
-    fn workers(&self) -> u64 {
+    fn used_worker_count(&self) -> u64 {
         self.actors.iter().filter(|actor| actor.was_used).count() as u64
     }
 

@@ -15,12 +15,12 @@ use crate::run::RunReport;
 #[test]
 fn f8_three_sites_keep_working_through_a_night_without_the_master() {
     let campaign = Campaign {
-        workers: vec![2, 2, 2],
+        workers_per_site: vec![2, 2, 2],
         run_minutes: 20,
         work_keys: "own_input = '20MB',shared_inputs = ['1GB'],output = '1MB'",
         ..Campaign::default()
     };
-    campaign.check();
+    campaign.assert_reserve_covers_outage();
 }
 
 #[test]
@@ -29,7 +29,7 @@ fn f8_seeded_absences_cost_few_slots_and_little_duplicate_work() {
         let mut rng = Rng::new(seed);
         let campaign = Campaign {
             seed,
-            workers: (0..rng.between(2, 4)).map(|_| rng.between(1, 3)).collect(),
+            workers_per_site: (0..rng.between(2, 4)).map(|_| rng.between(1, 3)).collect(),
             run_minutes: rng.between(10, 45),
             spread_percent: rng.between(0, 50),
             has_second_submitter: rng.permille(500),
@@ -40,14 +40,14 @@ fn f8_seeded_absences_cost_few_slots_and_little_duplicate_work() {
                 "own_input = '5MB',checkpoint = '1MB'",
             ]),
         };
-        campaign.check();
+        campaign.assert_reserve_covers_outage();
     }
 }
 
 #[test]
 fn f8_site_runs_its_reserve_then_releases_its_batch_jobs() {
     let campaign = Campaign {
-        workers: vec![2],
+        workers_per_site: vec![2],
         run_minutes: 10,
         work_keys: "own_input = '1MB'",
         ..Campaign::default()
@@ -70,7 +70,7 @@ fn f8_site_runs_its_reserve_then_releases_its_batch_jobs() {
 struct Campaign {
     seed: u64,
     /// The number of four-core workers at each site.
-    workers: Vec<u64>,
+    workers_per_site: Vec<u64>,
     run_minutes: u64,
     /// The standard deviation of the run times, as a percentage of their mean.
     spread_percent: u64,
@@ -83,7 +83,7 @@ struct Campaign {
 }
 
 impl Campaign {
-    fn check(&self) {
+    fn assert_reserve_covers_outage(&self) {
         let outage = if self.crashes {
             "[[event]],at = '3h',do = 'crash',name = 'm',lasts = '8h',[[event]],at = '5h',do = 'crash',name = 's0',lasts = '1min'"
         } else {
@@ -99,7 +99,7 @@ impl Campaign {
         );
 
         // With a 12-hour reserve: no outage, the master's outage, and one site cut off.
-        for (events, min_finished) in [
+        for (events, min_finished_share) in [
             ("", 0.98),
             (outage, 0.95),
             (
@@ -112,17 +112,17 @@ impl Campaign {
             // Extra lost and idle time over the reference, as fractions of the useful core time.
             let wasted = (core_days.lost - reference.core_days.lost) / core_days.busy;
             let idle = (core_days.idle - reference.core_days.idle) / core_days.busy;
-            let bytes = sent_bytes(&report) / sent_bytes(&reference);
+            let bytes_ratio = sent_bytes(&report) / sent_bytes(&reference);
             let summary = format!(
-                "finished {:.3}, wasted {wasted:.3}, idle {idle:.3}, bytes {bytes:.3}",
+                "finished {:.3}, wasted {wasted:.3}, idle {idle:.3}, bytes {bytes_ratio:.3}",
                 finished_share(&report)
             );
             println!("{summary} with {events:?}");
             assert!(
-                finished_share(&report) >= min_finished
+                finished_share(&report) >= min_finished_share
                     && wasted <= 0.05
                     && idle <= 0.05
-                    && bytes <= 1.2,
+                    && bytes_ratio <= 1.2,
                 "{summary} with {events:?} in {self:?}"
             );
             assert_eq!(report.failed, 0);
@@ -132,7 +132,7 @@ impl Campaign {
     /// Runs the campaign for 24 hours. Commas separate the lines of the scenario.
     fn simulate_day(&self, reserve_hours: u32, events: &str) -> RunReport {
         let mut text = "span = '24h',[[master]],name = 'm',".to_owned();
-        for (site, workers) in self.workers.iter().enumerate() {
+        for (site, workers) in self.workers_per_site.iter().enumerate() {
             write!(
                 text,
                 "[[site]],name = 's{site}',reserve_hours = {reserve_hours},link.bandwidth = '100Mbit/s',cache = '100GB',\
@@ -142,8 +142,9 @@ impl Campaign {
         }
         let people = &["", "submitter = 'colleague'"][..=usize::from(self.has_second_submitter)];
         // Submit enough tasks to keep all four-core workers busy for 23 hours.
-        let tasks =
-            4 * self.workers.iter().sum::<u64>() * 23 * 60 / self.run_minutes / people.len() as u64;
+        let tasks = 4 * self.workers_per_site.iter().sum::<u64>() * 23 * 60
+            / self.run_minutes
+            / people.len() as u64;
         let (mean, keys) = (self.run_minutes * 60, self.work_keys);
         let deviation = mean * self.spread_percent / 100;
         for person in people {

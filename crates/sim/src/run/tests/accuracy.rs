@@ -62,15 +62,15 @@ fn prediction_errors(name: &str, overrides: &str) -> Vec<String> {
     let real: Value = serde_json::from_str(results).unwrap();
     let report = simulate_with_overrides(scenario, overrides);
     assert_eq!(real["results"], report.received, "{name}");
-    let ends = mean_completion_times_s(
+    let simulated_ends_s = mean_completion_times_s(
         report
             .tasks
             .iter()
             .map(|task| (&*task.category, task.submitted_s..task.ended_s)),
     );
-    let means = real["mean_ends_s"].as_object().unwrap().iter();
-    means
-        .map(|(category, real)| (&**category, ends[category], real))
+    let real_ends_s = real["mean_ends_s"].as_object().unwrap().iter();
+    real_ends_s
+        .map(|(category, real)| (&**category, simulated_ends_s[category], real))
         .chain([("makespan", report.makespan_s, &real["makespan_s"])])
         .map(|(metric, simulated, real)| (metric, simulated, real.as_f64().unwrap()))
         .filter(|(_, simulated, real)| (simulated / real - 1.0).abs() > 0.1)

@@ -63,22 +63,22 @@ fn bottleneck_limits_throughput_and_is_reported() {
 #[test]
 fn foremen_relieve_the_master_and_keep_the_slots_busy() {
     // A report's `top` is the load on the master.
-    let [flat, with_foreman] = [0, 1].map(|count| {
+    let [without_foreman, with_foreman] = [0, 1].map(|count| {
         simulate_with_overrides(CAMPUS, &format!("costs=measured site.s.count={count}"))
     });
     assert!(
-        with_foreman.top.messages * 2 < flat.top.messages,
+        with_foreman.top.messages * 2 < without_foreman.top.messages,
         "{:?} {:?}",
         with_foreman.top,
-        flat.top
+        without_foreman.top
     );
     assert!(
-        with_foreman.scaling.master_load * 3.0 < flat.scaling.master_load,
+        with_foreman.scaling.master_load * 3.0 < without_foreman.scaling.master_load,
         "{:?} {:?}",
         with_foreman.scaling,
-        flat.scaling
+        without_foreman.scaling
     );
-    assert_near(with_foreman.makespan_s, flat.makespan_s, 0.03);
+    assert_near(with_foreman.makespan_s, without_foreman.makespan_s, 0.03);
 }
 
 #[test]
@@ -136,6 +136,6 @@ fn total_workers_includes_workers_added_by_events() {
 fn unqualified_override_does_not_match_published_figures() {
     // `workers` is a key of `[claims]`, the table of published figures. Without the table's name,
     // the override must be rejected.
-    let set = [("workers".to_owned(), "2".to_owned())];
-    assert!(Scenario::load(CAMPUS, &set, &mut |_| Err(String::new())).is_err());
+    let overrides = [("workers".to_owned(), "2".to_owned())];
+    assert!(Scenario::load(CAMPUS, &overrides, &mut |_| Err(String::new())).is_err());
 }

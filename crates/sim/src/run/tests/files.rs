@@ -38,17 +38,20 @@ fn a_shared_file_crosses_to_each_site_once() {
     let report = simulate(SITES, 3);
     assert!(report.is_complete);
     let output_bytes = 80 * 2_000_000;
-    let campus = link_report(&report, "m", "campus");
+    let master_to_sites = link_report(&report, "m", "campus");
     // Each of the 80 tasks has its own 1 MB input. Allow a few extra transfers: some of the last
     // tasks move to the other site, which then fetches their inputs again.
-    let input_transfers = (campus.files_down - 2 * 100_000_000) / 1_000_000;
+    let input_transfers = (master_to_sites.files_down - 2 * 100_000_000) / 1_000_000;
     assert!((80..=84).contains(&input_transfers), "{input_transfers}");
-    assert_eq!(campus.files_up, output_bytes);
-    let workers = link_report(&report, "campus", "p");
+    assert_eq!(master_to_sites.files_up, output_bytes);
+    let sites_to_workers = link_report(&report, "campus", "p");
     // Two workers of each site fetch the shared file from the foreman, and the others from their
     // peers.
-    assert_eq!(workers.files_down, 4 * 100_000_000 + 80 * 1_000_000);
-    assert_eq!(workers.files_up, output_bytes);
+    assert_eq!(
+        sites_to_workers.files_down,
+        4 * 100_000_000 + 80 * 1_000_000
+    );
+    assert_eq!(sites_to_workers.files_up, output_bytes);
     assert_eq!(link_report(&report, "p", "p").files_down, 4 * 100_000_000);
     let copy_counts = |file: &FileReport| (file.to_masters, file.to_foremen, file.to_workers);
     let files: Vec<_> = report.files.iter().map(copy_counts).collect();
@@ -154,13 +157,13 @@ fn sites_share_the_link_of_their_master() {
 
 #[test]
 fn direct_workers_share_files_and_are_slowed_by_packet_loss() {
-    let makespan = |loss: f64| {
-        let campus =
+    let transfer_time_s = |loss: f64| {
+        let link_toml =
             format!("link = {{ latency = \"20ms\", bandwidth = \"10MB/s\", loss = {loss} }}\n");
         let pool = |name: &str| {
-            format!("[[pool]]\nname = \"{name}\"\nmachines = 8\nat_once = 8\n{campus}")
+            format!("[[pool]]\nname = \"{name}\"\nmachines = 8\nat_once = 8\n{link_toml}")
         };
-        let text = TWO_CORES[..TWO_CORES.find("[[pool]]").expect("a pool")]
+        let text = TWO_WORKERS[..TWO_WORKERS.find("[[pool]]").expect("a pool")]
             .replace("tasks = 10", "tasks = 16\nshared_inputs = [\"100MB\"]")
             + &pool("here")
             + &pool("there");
@@ -173,7 +176,7 @@ fn direct_workers_share_files_and_are_slowed_by_packet_loss() {
         report.makespan_s - 60.0
     };
     // Two copies of 100 MB take 20 s at 10 MB/s, and 25 s if a fifth of the packets are lost.
-    let (clean, lossy) = (makespan(0.0), makespan(0.2));
+    let (clean, lossy) = (transfer_time_s(0.0), transfer_time_s(0.2));
     assert!((20.0..21.0).contains(&clean), "{clean}");
     assert!((25.0..26.0).contains(&lossy), "{lossy}");
 }

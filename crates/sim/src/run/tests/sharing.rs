@@ -36,7 +36,7 @@ fn find_delays(workload: &Workload, ends: &[Vec<u64>]) -> Vec<String> {
     for (number, submit) in workload.submits.iter().enumerate() {
         // The mean time from the submit to the end of a task.
         let mean = |ends: &[Vec<u64>]| {
-            ends[number].iter().sum::<u64>() / submit.run_s.len() as u64 - submit.at_s
+            ends[number].iter().sum::<u64>() / submit.run_times_s.len() as u64 - submit.at_s
         };
         compare(format!("the mean task of submit {number}"), 150, &mean);
     }
@@ -50,16 +50,16 @@ fn find_waste(workload: &Workload, report: &RunReport) -> Vec<String> {
     // its predecessor ends, and the site returns it if no slot is free or an urgent task (one of
     // higher priority) is waiting.
     let submits = workload.submits.iter();
-    let dependent: usize = submits
+    let dependent_count: usize = submits
         .clone()
-        .map(|submit| submit.run_s.len().saturating_sub(submit.step_width))
+        .map(|submit| submit.run_times_s.len().saturating_sub(submit.stage_width))
         .sum();
-    let urgent: usize = submits
+    let urgent_count: usize = submits
         .filter(|submit| submit.priority > 0)
-        .map(|submit| submit.run_s.len())
+        .map(|submit| submit.run_times_s.len())
         .sum();
     // Each dependent task may be returned twice, and once more per four urgent tasks.
-    let extra_assignments = (dependent * (2 + urgent / 4)) as u64;
+    let extra_assignments = (dependent_count * (2 + urgent_count / 4)) as u64;
     let links = report
         .links
         .iter()
@@ -104,7 +104,7 @@ fn assert_good_schedules(generate: fn(u64) -> Workload, seeds: Range<u64>) {
             ends[number].push(task.ended_s as u64);
         }
         for (ends, submit) in ends.iter().zip(&workload.submits) {
-            assert_eq!(ends.len(), submit.run_s.len(), "seed {seed}");
+            assert_eq!(ends.len(), submit.run_times_s.len(), "seed {seed}");
         }
         failures.extend(
             find_delays(&workload, &ends)
@@ -179,7 +179,7 @@ fn a_worker_starts_no_task_that_would_outlast_its_job() {
 
 #[test]
 fn a_time_limit_that_no_job_offers_is_reported() {
-    let notes = |limit: &str| {
+    let note_count = |limit: &str| {
         let text = ONE_WORKER.replace("gpus = 2", "walltime = '2h'");
         Scenario::parse(&format!("{text}time_limit = '{limit}'"))
             .unwrap()
@@ -187,20 +187,23 @@ fn a_time_limit_that_no_job_offers_is_reported() {
             .len()
     };
     // A 2-hour batch job cannot give a task the full 2 hours, so that limit gets a note.
-    assert_eq!((notes("90min"), notes("2h")), (0, 1));
+    assert_eq!((note_count("90min"), note_count("2h")), (0, 1));
 }
 
 #[test]
 fn gpu_and_time_limit_columns_need_task_prefix() {
-    let read = |table: &str| {
+    let gpus_and_has_limit = |table: &str| {
         let scenario =
             Scenario::parse(&format!("{ONE_WORKER}[[work]]\nlist = '''\n{table}'''")).unwrap();
         let kind = &scenario.work[1].kinds()[0];
         (kind.gpus, kind.time_limit.is_some())
     };
-    assert_eq!(read("run_time,gpus,Time Limit\n5,9,UNLIMITED"), (0, false));
     assert_eq!(
-        read("run_time,task_gpus,task_time_limit\n5,2,60"),
+        gpus_and_has_limit("run_time,gpus,Time Limit\n5,9,UNLIMITED"),
+        (0, false)
+    );
+    assert_eq!(
+        gpus_and_has_limit("run_time,task_gpus,task_time_limit\n5,2,60"),
         (2, true)
     );
 }

@@ -50,7 +50,7 @@ fn cluster_pools_matches_description() {
 #[test]
 fn flat_vs_hierarchy_matches_description() {
     let text = shipped("flat-vs-hierarchy").unwrap();
-    let copies = |report: &RunReport| {
+    let copies_from_master = |report: &RunReport| {
         let sent: u64 = report
             .links
             .iter()
@@ -71,10 +71,17 @@ fn flat_vs_hierarchy_matches_description() {
             0.02,
         );
         assert!(report.scaling.bottleneck.contains("slots"));
-        assert!(expected.contains(&copies(&report)), "{}", copies(&report));
+        assert!(
+            expected.contains(&copies_from_master(&report)),
+            "{}",
+            copies_from_master(&report)
+        );
     }
     let report = simulate_with_overrides(text, &format!("{flat} tasks=8000 peer_transfers=false"));
-    assert_eq!(copies(&report) as f64, stated_result(text, "copies"));
+    assert_eq!(
+        copies_from_master(&report) as f64,
+        stated_result(text, "copies")
+    );
 }
 
 #[test]

@@ -5,8 +5,8 @@ use super::simulate_with_overrides;
 use crate::run::RunReport;
 
 #[test]
-fn s4_a_slow_site_delays_neither_a_later_batch_nor_a_speculative_batch() {
-    for (slow, keys) in [
+fn s4_slow_site_delays_neither_later_nor_speculative_submits() {
+    for (slow_site, keys) in [
         (
             site_toml("far", "1Gbit/s", "at_once = 1,speed.mean = 0.1"),
             "",
@@ -16,9 +16,12 @@ fn s4_a_slow_site_delays_neither_a_later_batch_nor_a_speculative_batch() {
             "output = '500MB'",
         ),
     ] {
-        let batch = format!("tasks = 64,run = '10min',{keys}");
-        let sites = site_toml("near", "1Gbit/s", "at_once = 2") + &slow;
-        let report = simulate_submits(&sites, &[&batch, &format!("{batch},at = '10h'")]);
+        let submit_keys = format!("tasks = 64,run = '10min',{keys}");
+        let sites = site_toml("near", "1Gbit/s", "at_once = 2") + &slow_site;
+        let report = simulate_submits(
+            &sites,
+            &[&submit_keys, &format!("{submit_keys},at = '10h'")],
+        );
         // The near site alone would need four rounds of 10 minutes per submit. During the first
         // submit (`c0`), the far site is not yet known to be slow. By the second (`c1`), it is.
         assert!(
@@ -26,7 +29,7 @@ fn s4_a_slow_site_delays_neither_a_later_batch_nor_a_speculative_batch() {
             "the slow site delays the first submit"
         );
         assert!(makespan_minutes(&report, "c1") < 50, "{keys}");
-        let report = simulate_submits(&sites, &[&format!("{batch},speculate = 2")]);
+        let report = simulate_submits(&sites, &[&format!("{submit_keys},speculate = 2")]);
         // With speculation, slow tasks get a second attempt, so even the first submit is quick.
         assert!(makespan_minutes(&report, "c0") < 56, "{keys}");
     }
@@ -108,7 +111,7 @@ fn a_table_with_rising_memory_needs_few_batch_jobs() {
 /// until its first worker connects. It takes about 70 minutes. The second submit waits once and
 /// takes about 50. The assertion compares tens of minutes.
 #[test]
-fn a_later_batch_waits_in_the_batch_queue_only_once() {
+fn later_submit_waits_in_the_batch_queue_only_once() {
     let report = simulate_submits(
         &site_toml("s", "1Gbit/s", "max_workers = 8,queue = '20min'"),
         &[

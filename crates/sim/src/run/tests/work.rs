@@ -118,10 +118,10 @@ fn a_task_reads_a_file_whose_writer_has_ended_before_its_submit() {
     // The first task writes the 10-byte file `f`. The second is submitted at 500 s, reads `f` and
     // runs for 100 s. Then test a chain of 301 tasks, each reading `f0` and the previous output.
     assert_near(run_rows("0,100,,f=10\n500,100,f,").makespan_s, 600.0, 0.01);
-    let critical_path =
+    let chain_rows =
         String::from_iter((0..300).map(|n| format!("0,0.001,f0 f{n},f{}=10\n", n + 1)));
     assert_eq!(
-        run_rows(&format!("0,0.001,,f0=10\n{critical_path}")).received,
+        run_rows(&format!("0,0.001,,f0=10\n{chain_rows}")).received,
         301
     );
 }

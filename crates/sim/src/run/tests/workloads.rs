@@ -22,8 +22,8 @@ fn simulated_tasks_match_the_job_list() {
         let core_s = sum(|row| row.cores * row.run_s);
         assert_near(report.core_days.busy * 86_400.0, core_s as f64, 1e-9);
         let link = report.links.iter().find(|link| link.lower == "s").unwrap();
-        assert_eq!(link.files_down, sum(|row| row.input), "seed {seed}");
-        assert_eq!(link.files_up, sum(|row| row.output), "seed {seed}");
+        assert_eq!(link.files_down, sum(|row| row.input_bytes), "seed {seed}");
+        assert_eq!(link.files_up, sum(|row| row.output_bytes), "seed {seed}");
         for person in PEOPLE {
             let mut expected = Vec::from_iter(rows.iter().filter(|row| row.person == person));
             expected.sort_by_key(|row| row.submit_s);
@@ -36,7 +36,11 @@ fn simulated_tasks_match_the_job_list() {
                     task.cores as u64,
                     task.memory_bytes
                 ))),
-                Vec::from_iter(expected.iter().map(|row| (&row.id, row.cores, row.memory))),
+                Vec::from_iter(
+                    expected
+                        .iter()
+                        .map(|row| (&row.id, row.cores, row.memory_bytes))
+                ),
                 "seed {seed}"
             );
             for (task, row) in actual.iter().zip(expected) {
@@ -92,9 +96,9 @@ struct Row {
     submit_s: u64,
     run_s: u64,
     cores: u64,
-    memory: u64,
-    input: u64,
-    output: u64,
+    memory_bytes: u64,
+    input_bytes: u64,
+    output_bytes: u64,
     person: &'static str,
     after: String,
 }
@@ -116,9 +120,9 @@ fn random_rows(seed: u64, count: u64) -> Vec<Row> {
             submit_s,
             run_s: rng.between(1, 60),
             cores: 1 << rng.below(3),
-            memory: rng.between(1, 4_000) << 20,
-            input: rng.below(20) * 100_000,
-            output: rng.below(3) * 50_000,
+            memory_bytes: rng.between(1, 4_000) << 20,
+            input_bytes: rng.below(20) * 100_000,
+            output_bytes: rng.below(3) * 50_000,
             person,
         });
     }
@@ -132,9 +136,9 @@ fn to_table(rows: &[Row]) -> String {
             submit_s,
             run_s,
             cores,
-            memory,
-            input,
-            output,
+            memory_bytes: memory,
+            input_bytes: input,
+            output_bytes: output,
             person,
             after,
         } = row;

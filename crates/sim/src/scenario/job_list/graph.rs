@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use muster_proto::RelPath;
 
-use super::{FoundJob, InvalidJobs, category_name};
+use super::{InvalidJobs, ParsedJob, category_name};
 use crate::chaos_task::path;
 
 /// The names of a task, its predecessors and its files.
@@ -57,20 +57,20 @@ pub struct LinkedFile {
     /// The number of the task that writes the file, or `None` if the user supplies it.
     pub writer: Option<usize>,
     /// The number of tasks that read the file.
-    pub readers: usize,
+    pub reader_count: usize,
     /// Whether the file stays at the site that produced it, instead of being returned to the
     /// master.
     pub stays_at_site: bool,
 }
 
 /// Resolves each job's dependencies, and ensures that no job is submitted before its predecessors.
-pub(super) fn link(jobs: &mut [FoundJob]) -> Result<(), InvalidJobs> {
-    if jobs.iter().all(|found| found.names.is_none()) {
+pub(super) fn link(jobs: &mut [ParsedJob]) -> Result<(), InvalidJobs> {
+    if jobs.iter().all(|parsed| parsed.names.is_none()) {
         return Ok(());
     }
     let names = Vec::from_iter(
         jobs.iter_mut()
-            .map(|found| *found.names.take().unwrap_or_default()),
+            .map(|parsed| *parsed.names.take().unwrap_or_default()),
     );
     let mut links = resolve(&names)?;
     let mut successors = vec![Vec::new(); jobs.len()];
@@ -100,8 +100,8 @@ pub(super) fn link(jobs: &mut [FoundJob]) -> Result<(), InvalidJobs> {
             format!("{id:?}")
         }));
     }
-    for (found, links) in jobs.iter_mut().zip(links) {
-        found.job.links = Some(Box::new(links));
+    for (parsed, links) in jobs.iter_mut().zip(links) {
+        parsed.job.links = Some(Box::new(links));
     }
     Ok(())
 }
@@ -109,15 +109,15 @@ pub(super) fn link(jobs: &mut [FoundJob]) -> Result<(), InvalidJobs> {
 fn resolve(tasks: &[TaskNames]) -> Result<Vec<TaskLinks>, InvalidJobs> {
     let files = collect_files(tasks)?;
     // `None` marks an ID that several tasks use.
-    let mut positions_by_id: BTreeMap<&str, Option<usize>> = BTreeMap::new();
+    let mut numbers_by_id: BTreeMap<&str, Option<usize>> = BTreeMap::new();
     for (number, task) in tasks.iter().enumerate() {
-        positions_by_id
+        numbers_by_id
             .entry(&task.id)
             .and_modify(|duplicate| *duplicate = None)
             .or_insert(Some(number));
     }
     let number_of = |id: &String| {
-        positions_by_id
+        numbers_by_id
             .get(&**id)
             .copied()
             .flatten()
@@ -130,7 +130,7 @@ fn resolve(tasks: &[TaskNames]) -> Result<Vec<TaskLinks>, InvalidJobs> {
             // Several tasks may write outputs with the same name but different sizes, as long as no
             // task reads that name. In that case, use the size that this task states.
             LinkedFile {
-                bytes: bytes.filter(|_| file.readers == 0).or(file.bytes),
+                bytes: bytes.filter(|_| file.reader_count == 0).or(file.bytes),
                 ..file
             }
         }))
@@ -161,7 +161,7 @@ fn resolve(tasks: &[TaskNames]) -> Result<Vec<TaskLinks>, InvalidJobs> {
 fn collect_files(tasks: &[TaskNames]) -> Result<BTreeMap<&str, LinkedFile>, InvalidJobs> {
     let mut files = BTreeMap::new();
     for input in tasks.iter().flat_map(|task| &task.inputs) {
-        register_file(&mut files, input).readers += 1;
+        register_file(&mut files, input).reader_count += 1;
     }
     for (number, task) in tasks.iter().enumerate() {
         for (index, output) in task.outputs.iter().chain(&task.site_outputs).enumerate() {
@@ -172,7 +172,7 @@ fn collect_files(tasks: &[TaskNames]) -> Result<BTreeMap<&str, LinkedFile>, Inva
                 .writer
                 .replace(number)
                 .is_some_and(|writer| writer != number)
-                && file.readers > 0
+                && file.reader_count > 0
             {
                 return Err(InvalidJobs::SeveralWriters(output.name.clone()));
             }
@@ -191,7 +191,7 @@ fn register_file<'a, 'f>(
         name: path(&format!("{}#{number}", category_name(&named.name))),
         bytes: None,
         writer: None,
-        readers: 0,
+        reader_count: 0,
         stays_at_site: false,
     });
     file.bytes = named.bytes.or(file.bytes);

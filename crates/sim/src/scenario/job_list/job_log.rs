@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use super::columns::{Header, Row};
 use super::table::{Columns, INPUT_MEANING, OUTPUT_MEANING, RUN_TIME_MEANING};
-use super::{FoundJobs, InvalidJobs, JobKind};
+use super::{InvalidJobs, JobKind, ParsedJobs};
 
 /// Returns whether `text` is an unmodified job log: tab-separated and unquoted.
 pub(super) fn is_unquoted(text: &str) -> bool {
@@ -27,7 +27,7 @@ pub(super) fn read(
     mut columns: Columns,
     rows: impl Iterator<Item = Row>,
     defaults: &JobKind,
-) -> Result<FoundJobs, InvalidJobs> {
+) -> Result<ParsedJobs, InvalidJobs> {
     columns.id = header.take(&["Seq"], "identifier and order");
     columns.run_time = header.take(&["JobRuntime"], RUN_TIME_MEANING);
     columns.input = columns
@@ -39,10 +39,10 @@ pub(super) fn read(
     let command = header.take(&["Command"], "recognises repeated tasks");
     let exit_status = header.find(&["Exitval"]);
     // `latest` holds the last logged run of each task, by sequence number and command.
-    let (mut parsed, mut latest) = (FoundJobs::default(), BTreeMap::new());
+    let (mut parsed, mut latest) = (ParsedJobs::default(), BTreeMap::new());
     for row in rows {
         if command.is_some_and(|column| row.cells.len() <= column) {
-            parsed.count("incomplete lines skipped");
+            parsed.count_row("incomplete lines skipped");
             continue;
         }
         let number = row.value(columns.id, "a task number", |text| text.parse::<u64>().ok())?;
@@ -56,15 +56,15 @@ pub(super) fn read(
             .insert((number, row.text(command).to_owned()), (entry, has_failed))
             .is_some()
         {
-            parsed.count("earlier runs of repeated tasks skipped");
+            parsed.count_row("earlier runs of repeated tasks skipped");
         }
     }
     for (entry, has_failed) in latest.into_values() {
         if has_failed {
-            parsed.count("failed tasks that are simulated as successes with the same run time");
+            parsed.count_row("failed tasks that are simulated as successes with the same run time");
         }
         if entry.job.input_bytes.or(entry.job.output_bytes).is_none() {
-            parsed.count("tasks without file sizes in the log (`muster sim from` has sizes, cores and memory)");
+            parsed.count_row("tasks without file sizes in the log (`muster sim from` has sizes, cores and memory)");
         }
         parsed.jobs.push(entry);
     }

@@ -12,7 +12,7 @@ use muster_proto::text::quantity::parse_memory;
 use super::cells::{parse_instant, parse_span, seconds_to_span};
 use super::columns::{Column, Header, Row};
 use super::table::{Columns, RUN_TIME_MEANING, parse_cores, parse_gpus};
-use super::{FoundJob, FoundJobs, InvalidJobs, JobKind};
+use super::{InvalidJobs, JobKind, ParsedJob, ParsedJobs};
 
 /// Whether a text is the unchanged output of `sacct -P`, which has no quotes.
 pub(super) fn is_unquoted(text: &str) -> bool {
@@ -41,21 +41,21 @@ pub(super) fn read(
     columns: Columns,
     rows: impl Iterator<Item = Row>,
     defaults: &JobKind,
-) -> Result<FoundJobs, InvalidJobs> {
+) -> Result<ParsedJobs, InvalidJobs> {
     let slurm = SlurmColumns::of(header, columns, defaults)?;
-    let mut parsed = FoundJobs::default();
+    let mut parsed = ParsedJobs::default();
     for row in rows {
         if slurm.is_step(&row)? {
-            parsed.count("job steps skipped");
+            parsed.count_row("job steps skipped");
         } else if slurm.has_not_started(&row) {
-            parsed.count(FoundJobs::NEVER_RAN);
+            parsed.count_row(ParsedJobs::NEVER_RAN);
         } else if let Some(job) = slurm.job(&row, defaults)? {
             if slurm.job_id.or(slurm.empty_for_steps).is_none() {
-                parsed.count("rows that may be job steps, unless they come from `sacct -X`");
+                parsed.count_row("rows that may be job steps, unless they come from `sacct -X`");
             }
             parsed.push_recorded(job, slurm.time_limit(&row)?);
         } else {
-            parsed.count("jobs without an end skipped");
+            parsed.count_row("jobs without an end skipped");
         }
     }
     Ok(parsed)
@@ -63,7 +63,7 @@ pub(super) fn read(
 
 struct SlurmColumns {
     /// The generic columns, which are not specific to Slurm.
-    plain: Columns,
+    generic: Columns,
     job_id: Column,
     /// A column that Slurm leaves empty for job steps, such as `User`. It is only used to recognise
     /// steps if the table has no `JobID`.
@@ -83,7 +83,7 @@ struct SlurmColumns {
 impl SlurmColumns {
     fn of(
         header: &mut Header,
-        mut plain: Columns,
+        mut generic: Columns,
         defaults: &JobKind,
     ) -> Result<Self, InvalidJobs> {
         // If `is_needed`, finds the first of `names` in the header and marks that column as used.
@@ -93,21 +93,21 @@ impl SlurmColumns {
             names.iter().find_map(|name| header.take(&[name], meaning))
         };
         let job_id = take(true, &["JobID", "JobIDRaw"], "identifier");
-        plain.id = plain.id.or(job_id);
-        plain.run_time = plain
+        generic.id = generic.id.or(job_id);
+        generic.run_time = generic
             .run_time
             .or_else(|| take(true, &["ElapsedRaw"], RUN_TIME_MEANING));
-        plain.cores = plain
+        generic.cores = generic
             .cores
             .or_else(|| take(true, &["AllocCPUS", "ReqCPUS"], "cores"));
-        plain.category = plain
+        generic.category = generic
             .category
             .or_else(|| take(true, &["JobName"], "category"));
-        plain.submitter = plain
+        generic.submitter = generic
             .submitter
             .or_else(|| take(defaults.submitter.is_none(), &["User", "UID"], "person"));
         let end = take(
-            plain.run_time.is_none(),
+            generic.run_time.is_none(),
             &["End"],
             "end of the run time, a date",
         );
@@ -117,13 +117,13 @@ impl SlurmColumns {
             end.map_or("whether the job ran", |_| "start of the run time, a date"),
         );
         // The run time needs either its own column, or both `Start` and `End`.
-        if plain.run_time.or(start.and(end)).is_none() {
+        if generic.run_time.or(start.and(end)).is_none() {
             return Err(InvalidJobs::NoElapsed);
         }
-        let needs_limit = plain.time_limit.is_none() && defaults.time_limit.is_none();
+        let needs_limit = generic.time_limit.is_none() && defaults.time_limit.is_none();
         let time_limit = take(needs_limit, &["Timelimit"], "time limit, [D-]HH:MM:SS");
         let memory = take(
-            plain.memory.is_none(),
+            generic.memory.is_none(),
             &["ReqMem"],
             "memory, MiB or with a unit",
         );
@@ -141,7 +141,7 @@ impl SlurmColumns {
                 &["TimelimitRaw"],
                 "time limit, minutes",
             ),
-            plain,
+            generic,
             job_id,
             start,
             end,
@@ -155,7 +155,7 @@ impl SlurmColumns {
             Ok(row.text(self.job_id).contains('.'))
         } else if self.empty_for_steps.is_some() {
             Ok(row.text(self.empty_for_steps).is_empty())
-        } else if matches!(row.text(self.plain.category), "batch" | "extern") {
+        } else if matches!(row.text(self.generic.category), "batch" | "extern") {
             Err(InvalidJobs::UnknownSteps)
         } else {
             Ok(false)
@@ -166,9 +166,9 @@ impl SlurmColumns {
     /// because Slurm also reports zero for a job that ran for less than a second.
     fn has_not_started(&self, row: &Row) -> bool {
         let state = row.text(self.state);
-        let has_no_time = parse_span(row.text(self.plain.run_time)) == Some(Span::ZERO);
+        let has_no_time = parse_span(row.text(self.generic.run_time)) == Some(Span::ZERO);
         NO_DATE.contains(&row.text(self.start))
-            || row.text(self.plain.cores) == "0"
+            || row.text(self.generic.cores) == "0"
             // An ID such as `2_[2-9]` stands for the unstarted part of a job array.
             || row.text(self.job_id).contains('[')
             || state == "PENDING"
@@ -176,14 +176,16 @@ impl SlurmColumns {
     }
 
     /// Returns the job of a row, unless its run time is unknown.
-    fn job(&self, row: &Row, defaults: &JobKind) -> Result<Option<FoundJob>, InvalidJobs> {
+    fn job(&self, row: &Row, defaults: &JobKind) -> Result<Option<ParsedJob>, InvalidJobs> {
         if NO_DATE.contains(&row.text(self.end)) {
             return Ok(None);
         }
         let granted = row.value(self.resources, "a list such as cpu=4,mem=8G", |text| {
             with_resources(text, defaults)
         })?;
-        let mut parsed = self.plain.job(row, granted.as_ref().unwrap_or(defaults))?;
+        let mut parsed = self
+            .generic
+            .job(row, granted.as_ref().unwrap_or(defaults))?;
         if self.end.is_some() {
             let [start, end] = [self.start, self.end].map(|column| {
                 let text = row.text(column);

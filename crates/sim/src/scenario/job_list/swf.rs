@@ -4,7 +4,7 @@
 use muster_proto::Span;
 
 use super::columns::Header;
-use super::{FoundJob, FoundJobs, InvalidJobs, JobKind, ListedTask, seconds_to_span};
+use super::{InvalidJobs, JobKind, ListedTask, ParsedJob, ParsedJobs, seconds_to_span};
 
 /// Returns whether `text` looks like SWF.
 pub(super) fn is_swf(text: &str) -> bool {
@@ -17,10 +17,10 @@ pub(super) fn is_swf(text: &str) -> bool {
 }
 
 /// Reads the jobs that ran.
-pub(super) fn read(text: &str, defaults: &JobKind) -> Result<FoundJobs, InvalidJobs> {
-    let mut parsed = FoundJobs {
-        columns: describe_fields(defaults),
-        ..FoundJobs::default()
+pub(super) fn read(text: &str, defaults: &JobKind) -> Result<ParsedJobs, InvalidJobs> {
+    let mut parsed = ParsedJobs {
+        column_notes: describe_fields(defaults),
+        ..ParsedJobs::default()
     };
     for (row, line) in (1..).zip(text.lines()) {
         let line = line.split(';').next().unwrap_or_default().trim();
@@ -40,7 +40,7 @@ pub(super) fn read(text: &str, defaults: &JobKind) -> Result<FoundJobs, InvalidJ
             Some(job) if defaults.time_limit.is_some() => parsed.jobs.push(job),
             // `fields[8]` is the requested time.
             Some(job) => parsed.push_recorded(job, seconds_to_span(fields[8])),
-            None => parsed.count(FoundJobs::NEVER_RAN),
+            None => parsed.count_row(ParsedJobs::NEVER_RAN),
         }
     }
     Ok(parsed)
@@ -72,7 +72,7 @@ fn describe_fields(defaults: &JobKind) -> Vec<String> {
 }
 
 /// Parses the job on one line, or returns `None` if it did not run.
-fn parse_job(fields: &[f64; FIELDS], defaults: &JobKind) -> Option<FoundJob> {
+fn parse_job(fields: &[f64; FIELDS], defaults: &JobKind) -> Option<ParsedJob> {
     // SWF numbers its fields from 1, in the order of `FIELD_NAMES`.
     let positive_field = |field: usize| Some(fields[field - 1]).filter(|value| *value > 0.0);
     let run_time = seconds_to_span(positive_field(4)?)?;
@@ -85,7 +85,7 @@ fn parse_job(fields: &[f64; FIELDS], defaults: &JobKind) -> Option<FoundJob> {
     let category = positive_field(14).map(|program| format!("program{program}"));
     // `fields[11]` is the user number, for which 0 is valid.
     let user = (fields[11] >= 0.0).then(|| format!("user{}", fields[11]));
-    Some(FoundJob {
+    Some(ParsedJob {
         kind: JobKind {
             submitter: defaults.submitter.clone().or(user),
             category: category.unwrap_or_else(|| defaults.category.clone()),

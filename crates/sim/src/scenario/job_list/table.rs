@@ -6,7 +6,7 @@ use muster_proto::served_people::OWNER;
 use super::cells::{parse_bytes, parse_instant, parse_span, time_origin};
 use super::columns::{Column, Header, Row, split_unquoted};
 use super::{
-    FoundJob, FoundJobs, InvalidJobs, JobKind, ListedTask, NamedFile, TaskNames, category_name,
+    InvalidJobs, JobKind, ListedTask, NamedFile, ParsedJob, ParsedJobs, TaskNames, category_name,
     job_log, sacct,
 };
 use crate::scenario::csv_reader;
@@ -49,12 +49,12 @@ const WRITTEN_HEADER: &str = "category,cores,memory,task_priority,submit,run_tim
 const PREFIX_ADVICE: &str = "to simulate GPUs, people or time limits, name their columns \
     task_gpus, task_submitter and task_time_limit";
 /// Maximum length of a submitter's name.
-const PERSON_BYTES_MAX: usize = 64;
+const SUBMITTER_BYTES_MAX: usize = 64;
 /// The cell value for an unknown run time.
 const UNTIMED: &str = "?";
 
 /// Writes jobs as a table. Names must have no spaces, commas or quotes.
-pub fn write_table(jobs: &[FoundJob]) -> String {
+pub fn write_table(jobs: &[ParsedJob]) -> String {
     let mut text = WRITTEN_HEADER.to_owned();
     let file = |file: &NamedFile| {
         file.bytes.map_or_else(
@@ -63,7 +63,7 @@ pub fn write_table(jobs: &[FoundJob]) -> String {
         )
     };
     let files = |named_files: &[NamedFile]| Vec::from_iter(named_files.iter().map(file)).join(" ");
-    for FoundJob { kind, job, names } in jobs {
+    for ParsedJob { kind, job, names } in jobs {
         let names = names.clone().unwrap_or_default();
         let cells = [
             category_name(&kind.category),
@@ -95,7 +95,7 @@ pub fn write_table(jobs: &[FoundJob]) -> String {
 
 /// Parses one job per row. Delegates to the `sacct` or `--joblog` parser if the header matches that
 /// format.
-pub(super) fn read(text: &str, defaults: &JobKind) -> Result<FoundJobs, InvalidJobs> {
+pub(super) fn read(text: &str, defaults: &JobKind) -> Result<ParsedJobs, InvalidJobs> {
     let mut records: Box<dyn Iterator<Item = StringRecord>> = if sacct::is_unquoted(text) {
         Box::new(split_unquoted(text, "|", "JobName"))
     } else if job_log::is_unquoted(text) {
@@ -121,7 +121,7 @@ pub(super) fn read(text: &str, defaults: &JobKind) -> Result<FoundJobs, InvalidJ
     // Do not describe the columns of a table that Muster generated from a workflow or a log,
     // because the user did not choose them.
     if !text.starts_with(WRITTEN_HEADER) {
-        parsed.columns.splice(..0, header.describe());
+        parsed.column_notes.splice(..0, header.describe());
     }
     Ok(parsed)
 }
@@ -131,21 +131,21 @@ fn read_plain(
     columns: &Columns,
     rows: impl Iterator<Item = Row>,
     defaults: &JobKind,
-) -> Result<FoundJobs, InvalidJobs> {
+) -> Result<ParsedJobs, InvalidJobs> {
     columns.run_time.ok_or(InvalidJobs::NoColumn {
         wanted: "run times",
         example: RUN_TIME[0],
     })?;
-    let (mut parsed, mut undated, mut dates) = (FoundJobs::default(), Vec::new(), Vec::new());
+    let (mut parsed, mut undated, mut dates) = (ParsedJobs::default(), Vec::new(), Vec::new());
     for row in rows {
         let entry = columns.job(&row, defaults)?;
         if (defaults.cores > 1 && entry.kind.cores != defaults.cores)
             || (defaults.memory_bytes > 0 && entry.kind.memory_bytes != defaults.memory_bytes)
         {
-            parsed.count("rows that override the `cores` or `memory` of the scenario");
+            parsed.count_row("rows that override the `cores` or `memory` of the scenario");
         }
         if (1..1_000_000).contains(&entry.kind.memory_bytes) {
-            parsed.count(
+            parsed.count_row(
                 "rows that request less than 1 MB of memory (a number without a unit is bytes)",
             );
         }
@@ -156,7 +156,7 @@ fn read_plain(
         parsed.jobs.push(entry);
     }
     if header.find(&["gpus", "user", "time_limit"]).is_some() {
-        parsed.columns.push(PREFIX_ADVICE.to_owned());
+        parsed.column_notes.push(PREFIX_ADVICE.to_owned());
     }
     // Rows without a submit time are submitted when the simulation starts. If the other rows have
     // absolute dates, the start is the earliest of those dates.
@@ -212,7 +212,7 @@ impl Columns {
     }
 
     /// Parses the job in one row. `defaults` supplies the values for empty cells.
-    pub fn job(&self, row: &Row, defaults: &JobKind) -> Result<FoundJob, InvalidJobs> {
+    pub fn job(&self, row: &Row, defaults: &JobKind) -> Result<ParsedJob, InvalidJobs> {
         let is_untimed = row.text(self.run_time) == UNTIMED;
         let run_time = row.value(
             self.run_time,
@@ -227,7 +227,7 @@ impl Columns {
             "a time or a date such as 2026-05-31T14:00:00",
             parse_instant,
         )?;
-        Ok(FoundJob {
+        Ok(ParsedJob {
             kind: self.kind(row, defaults)?,
             job: ListedTask {
                 id: row.text(self.id).to_owned(),
@@ -255,7 +255,7 @@ impl Columns {
         )?;
         let priority = row.value(self.priority, "a priority", |text| text.parse().ok())?;
         let submitter = row.value(self.submitter, "a name of at most 64 bytes", |name| {
-            (name.len() <= PERSON_BYTES_MAX).then(|| name.to_owned())
+            (name.len() <= SUBMITTER_BYTES_MAX).then(|| name.to_owned())
         })?;
         Ok(JobKind {
             category: match row.text(self.category) {
@@ -275,14 +275,14 @@ impl Columns {
         })
     }
 
-    fn has_graph(&self) -> bool {
+    fn has_dependency_columns(&self) -> bool {
         self.after.is_some() || self.files.iter().any(Option::is_some)
     }
 
     /// Parses the task IDs and file names that define a job's dependencies. Returns `None` if the
     /// table has no columns for them.
     fn names(&self, row: &Row) -> Result<Option<Box<TaskNames>>, InvalidJobs> {
-        if !self.has_graph() {
+        if !self.has_dependency_columns() {
             return Ok(None);
         }
         let file = |token: &str| {

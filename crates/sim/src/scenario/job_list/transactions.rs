@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use muster_proto::Span;
 use serde_json::Value;
 
-use super::{FoundJob, JobKind, ListedTask, category_name};
+use super::{JobKind, ListedTask, ParsedJob, category_name};
 
 /// Returns whether `text` looks like a transaction log.
 pub(super) fn is_log(text: &str) -> bool {
@@ -32,12 +32,12 @@ struct LoggedTask {
     cores: Option<u32>,
     memory_bytes: Option<u64>,
     /// The input size and the output size in bytes, or 0 if unknown.
-    files: [u64; 2],
+    file_bytes: [u64; 2],
     is_done: bool,
 }
 
 /// Returns the finished tasks, each with the run time of its last attempt.
-pub(super) fn read(text: &str, defaults: &JobKind) -> Vec<FoundJob> {
+pub(super) fn read(text: &str, defaults: &JobKind) -> Vec<ParsedJob> {
     let mut tasks: BTreeMap<u64, LoggedTask> = BTreeMap::new();
     for line in text.lines() {
         let mut fields = line.splitn(7, ' ');
@@ -78,7 +78,7 @@ impl LoggedTask {
             "RETRIEVED" | "DONE" => {
                 self.is_done = true;
                 self.ended.get_or_insert(time);
-                self.read_files(details);
+                self.read_file_sizes(details);
             }
             _ => {}
         }
@@ -93,10 +93,10 @@ impl LoggedTask {
         }
     }
 
-    fn read_files(&mut self, details: &str) {
+    fn read_file_sizes(&mut self, details: &str) {
         for measured in json_objects(details) {
             for (bytes, key) in self
-                .files
+                .file_bytes
                 .iter_mut()
                 .zip(["wq_input_size", "wq_output_size"])
             {
@@ -105,10 +105,10 @@ impl LoggedTask {
         }
     }
 
-    fn job(self, number: u64, defaults: &JobKind) -> Option<FoundJob> {
+    fn job(self, number: u64, defaults: &JobKind) -> Option<ParsedJob> {
         let (submitted, started) = (self.submitted?, self.started?);
-        let [input_bytes, output_bytes] = self.files.map(|bytes| (bytes > 0).then_some(bytes));
-        Some(FoundJob {
+        let [input_bytes, output_bytes] = self.file_bytes.map(|bytes| (bytes > 0).then_some(bytes));
+        Some(ParsedJob {
             kind: JobKind {
                 priority: 0,
                 category: self.category,

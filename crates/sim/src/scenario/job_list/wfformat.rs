@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 
 use super::{
-    FoundJob, InvalidJobs, JobKind, ListedTask, NamedFile, TaskNames, category_name,
+    InvalidJobs, JobKind, ListedTask, NamedFile, ParsedJob, TaskNames, category_name,
     seconds_to_span,
 };
 
@@ -63,7 +63,7 @@ pub(super) fn is_json(text: &str) -> bool {
     text.trim_start().starts_with('{')
 }
 
-pub(super) fn read(text: &str, defaults: &JobKind) -> Result<Vec<FoundJob>, InvalidJobs> {
+pub(super) fn read(text: &str, defaults: &JobKind) -> Result<Vec<ParsedJob>, InvalidJobs> {
     let document = serde_json::from_str(text);
     let Document { workflow } =
         document.map_err(|error| InvalidJobs::Workflow(error.to_string()))?;
@@ -99,7 +99,7 @@ pub(super) fn read(text: &str, defaults: &JobKind) -> Result<Vec<FoundJob>, Inva
                 .collect()
         };
         let run_time = measured.runtime_in_seconds.and_then(seconds_to_span);
-        FoundJob {
+        ParsedJob {
             kind: JobKind {
                 category: category_of(task).unwrap_or_else(|| defaults.category.clone()),
                 cores: measured.core_count.map_or(defaults.cores, |cores| {

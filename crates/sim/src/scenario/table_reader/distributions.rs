@@ -77,7 +77,7 @@ impl<'d> TableReader<'_, 'd> {
             table: Some(table),
             location: found.location,
             override_forms: OverrideForms::Dotted,
-            known_keys: Vec::new(),
+            requested_keys: Vec::new(),
         })
     }
 

@@ -16,9 +16,9 @@ use muster_proto::rng::{Rng, mix};
 fn model_reproduces_the_published_figures() {
     let scenario = Scenario::parse(shipped("folding-at-work").unwrap()).unwrap();
     for seed in 1..=2 {
-        let month = Month::run(&scenario, seed);
+        let month = MonthModel::run(&scenario, seed);
         for (name, simulated) in month.figures() {
-            let published = scenario.claims[name];
+            let published = scenario.published_figures[name];
             let relative_error = simulated / published - 1.0;
             assert!(
                 relative_error.abs() < 0.02,
@@ -52,7 +52,7 @@ struct Pilot {
     task: Option<(u64, Time)>,
 }
 
-struct Month<'s> {
+struct MonthModel<'s> {
     pool: &'s PoolSpec,
     work: &'s WorkSpec,
     seed: u64,
@@ -65,15 +65,15 @@ struct Month<'s> {
     retry_stack: Vec<u64>,
     /// The highest task number that has been assigned.
     last_new_task: u64,
-    assigned: u64,
+    assignment_count: u64,
     machines_used: BTreeSet<u64>,
     run_minutes: Vec<f64>,
 }
 
-impl<'s> Month<'s> {
+impl<'s> MonthModel<'s> {
     fn run(scenario: &'s Scenario, seed: u64) -> Self {
         let pool = &scenario.pools[0];
-        let mut month = Month {
+        let mut month = MonthModel {
             pool,
             work: &scenario.work[0],
             seed,
@@ -84,11 +84,11 @@ impl<'s> Month<'s> {
             pilots: Vec::new(),
             retry_stack: Vec::new(),
             last_new_task: 0,
-            assigned: 0,
+            assignment_count: 0,
             machines_used: BTreeSet::new(),
             run_minutes: Vec::new(),
         };
-        let is_free = |_: &u32| !month.rng.permille((pool.unused_share * 1e3) as u64);
+        let is_free = |_: &u32| !month.rng.permille((pool.unavailable_share * 1e3) as u64);
         month.machines = (0..pool.machines).filter(is_free).count() as u64;
         (0..pool.initial_workers).for_each(|_| month.request_pilot());
         month.schedule_in(Span::ZERO, ModelEvent::Request);
@@ -109,7 +109,7 @@ impl<'s> Month<'s> {
         let squares = self.run_minutes.iter().map(|time| (time - mean).powi(2));
         let workers = self.pilots.iter().filter(|pilot| pilot.generation > 0);
         [
-            ("assigned", self.assigned as f64),
+            ("assigned", self.assignment_count as f64),
             ("received", count),
             ("mean_minutes", mean),
             ("sd_minutes", (squares.sum::<f64>() / count).sqrt()),
@@ -194,7 +194,7 @@ impl<'s> Month<'s> {
             task <= self.work.tasks,
             "the scenario has enough tasks for the whole month"
         );
-        self.assigned += 1;
+        self.assignment_count += 1;
         self.pilots[pilot].generation += 1;
         self.pilots[pilot].task = Some((task, self.now));
         // Seed by task, so that all attempts of a task have the same run time.

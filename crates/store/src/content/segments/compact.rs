@@ -74,11 +74,11 @@ impl Segments {
         } else {
             STEP_BYTES
         };
-        self.evacuate(&mut lock(&self.appender), number, step_bytes)
+        self.move_entries_and_delete(&mut lock(&self.appender), number, step_bytes)
     }
 
     /// Moves a segment's live entries to the newest segment, and deletes the old segment.
-    pub(super) fn evacuate(
+    pub(super) fn move_entries_and_delete(
         &self,
         appender: &mut Appender,
         number: u64,
@@ -156,7 +156,7 @@ impl Segments {
         );
         let mut rest = &files[..];
         while !rest.is_empty() {
-            let locations = self.write(appender, rest)?;
+            let locations = self.write_entries(appender, rest)?;
             if self.durability == Durability::Synced {
                 self.sync_segment(appender.number)?;
             }

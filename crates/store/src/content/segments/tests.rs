@@ -174,12 +174,12 @@ fn slot_finds_an_input_that_compactions_have_moved() {
 #[test]
 fn owner_finds_small_file_written_by_older_client() {
     let dir = tempfile::tempdir().unwrap();
-    let (master, command) = (open(dir.path()), ContentStore::open(dir.path()).unwrap());
+    let (master, client) = (open(dir.path()), ContentStore::open(dir.path()).unwrap());
     let digest = sample_file(1).0;
 
     // The client does not own the store, so it writes a separate file instead of a segment entry.
     master.expect_separate(digest);
-    command.store_all(&[sample_file(1)]).unwrap();
+    client.store_all(&[sample_file(1)]).unwrap();
 
     assert!(master.may_have(digest) && master.has_intact(digest));
     assert_eq!(segment_bytes(dir.path()), 0);

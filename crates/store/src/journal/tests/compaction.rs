@@ -52,11 +52,11 @@ fn a_journal_may_become_empty_or_fill_many_segments() {
 fn a_crash_at_any_step_leaves_the_old_records_or_the_new() {
     let dir = tempfile::tempdir().unwrap();
     let mut journal = journal_with_records(dir.path(), &OLD);
-    let (_, steps) = fault::with(NO_FAULTS, Errno::IO, || {
+    let (_, step_count) = fault::with(NO_FAULTS, Errno::IO, || {
         journal.rewrite(to_payloads(&NEW)).unwrap()
     });
     let mut old_and_new_counts = [0; 2];
-    for step in 0..=steps {
+    for step in 0..=step_count {
         let dir = tempfile::tempdir().unwrap();
         let mut journal = journal_with_records(dir.path(), &OLD);
         let (result, _) = fault::with(Plan::From(step), Errno::IO, || {
@@ -65,7 +65,7 @@ fn a_crash_at_any_step_leaves_the_old_records_or_the_new() {
         drop(journal);
         assert_eq!(
             result.is_err(),
-            step + CLEANUP_STEPS < steps,
+            step + CLEANUP_STEPS < step_count,
             "only the removal of leftovers may fail unnoticed"
         );
         let records = replay_records(dir.path());
@@ -96,10 +96,10 @@ fn journal_stays_usable_after_failed_rewrite() {
     for step in 0.. {
         let dir = tempfile::tempdir().unwrap();
         let mut journal = journal_with_records(dir.path(), &OLD);
-        let (result, steps) = fault::with(Plan::Once(step), Errno::NOSPC, || {
+        let (result, step_count) = fault::with(Plan::Once(step), Errno::NOSPC, || {
             journal.rewrite(to_payloads(&NEW))
         });
-        if step >= steps {
+        if step >= step_count {
             break;
         }
         journal.append(b"after the failure");
@@ -173,11 +173,11 @@ fn a_compaction_in_the_background_that_fails_at_any_step_loses_nothing() {
             let compaction = journal.begin_compaction().unwrap();
             append_all(&mut journal, &concurrent_records);
             journal.commit().unwrap();
-            let (result, steps) = fault::with(plan(step), Errno::NOSPC, || {
+            let (result, step_count) = fault::with(plan(step), Errno::NOSPC, || {
                 let compacted = compaction.write(to_payloads(&NEW).collect());
                 journal.finish_compaction(compacted)
             });
-            if step >= steps {
+            if step >= step_count {
                 break;
             }
             let old = [with_numbers(&OLD, 1), with_numbers(&concurrent_records, 5)].concat();
@@ -227,8 +227,8 @@ fn truncated_compacted_journal_is_reported_as_damaged() {
     let file = last_segment(dir.path());
     let segment = std::fs::read(&file).unwrap();
     // Cut at every position within the two records, which take 25 bytes each.
-    for bytes in FILE_HEADER_BYTES..FILE_HEADER_BYTES + 50 {
-        std::fs::write(&file, &segment[..bytes]).unwrap();
+    for kept_bytes in FILE_HEADER_BYTES..FILE_HEADER_BYTES + 50 {
+        std::fs::write(&file, &segment[..kept_bytes]).unwrap();
         let error = verify(dir.path()).unwrap_err();
         assert!(
             matches!(

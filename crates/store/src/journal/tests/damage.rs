@@ -16,20 +16,24 @@ fn torn_last_frame_is_truncated_and_reported() {
     ));
     let segment = read_trimmed(&last_segment(source.path()));
     let frame_bytes = FRAME_HEADER_BYTES + "the last one".len();
-    let at = segment.len() - frame_bytes;
+    let last_frame_at = segment.len() - frame_bytes;
     for kept_bytes in 0..frame_bytes {
-        for zeros in [0, 1, 5_000] {
+        for trailing_zeros in [0, 1, 5_000] {
             let dir = copy_journal(source.path());
             let file = last_segment(dir.path());
             fs::write(
                 &file,
-                [&segment[..at + kept_bytes], &vec![0; zeros]].concat(),
+                [
+                    &segment[..last_frame_at + kept_bytes],
+                    &vec![0; trailing_zeros],
+                ]
+                .concat(),
             )
             .unwrap();
             let torn = (kept_bytes > 0).then(|| Torn {
                 file: file.clone(),
-                at: at as u64,
-                bytes: length_without_trailing_zeros(&segment, at, kept_bytes),
+                at: last_frame_at as u64,
+                bytes: length_without_trailing_zeros(&segment, last_frame_at, kept_bytes),
             });
             assert_eq!(
                 verify(dir.path()).unwrap().torn,
@@ -293,9 +297,9 @@ fn truncated_earlier_segment_fails_open() {
         &["a record of some length, so that segments are full soon"; 6],
     ));
     let segment = read_trimmed(&segment_path(source.path(), 1, 1));
-    for bytes in FILE_HEADER_BYTES..segment.len() {
+    for kept_bytes in FILE_HEADER_BYTES..segment.len() {
         let dir = copy_journal(source.path());
-        fs::write(segment_path(dir.path(), 1, 1), &segment[..bytes]).unwrap();
+        fs::write(segment_path(dir.path(), 1, 1), &segment[..kept_bytes]).unwrap();
         let error = expect_open_error(dir.path());
         assert!(
             matches!(

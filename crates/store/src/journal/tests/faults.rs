@@ -23,8 +23,8 @@ fn failed_commit_can_be_retried_without_loss_or_duplicates() {
                 ],
             );
             journal.append(&[b'e'; 200]);
-            let (result, steps) = fault::with(Plan::Once(step), errno, || journal.commit());
-            if step >= steps {
+            let (result, step_count) = fault::with(Plan::Once(step), errno, || journal.commit());
+            if step >= step_count {
                 break;
             }
             let error = result.unwrap_err();
@@ -107,7 +107,7 @@ fn a_crash_at_any_step_loses_nothing_that_was_acknowledged() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("made/by/opening");
         let mut acknowledged = 0;
-        let (_, steps) = fault::with(
+        let (_, step_count) = fault::with(
             Plan::From(step),
             Errno::IO,
             || -> Result<(), JournalError> {
@@ -135,7 +135,7 @@ fn a_crash_at_any_step_loses_nothing_that_was_acknowledged() {
             .map(|(text, lsn)| format!("{lsn} {text}"))
             .collect();
         assert_eq!(replay_records(&path), expected);
-        if step >= steps {
+        if step >= step_count {
             assert_eq!(acknowledged, 12);
             break;
         }

@@ -32,7 +32,7 @@ pub(super) struct RateModel {
     round: Round,
     last_round: Round,
     /// Bytes lost in excess of the tolerated loss rate.
-    excess_loss: u64,
+    excess_lost_bytes: u64,
     /// When the window was last reduced. Losses of packets sent before then are ignored.
     reduced_at: Duration,
     /// An upper limit on the window, set after congestion.
@@ -91,7 +91,7 @@ impl RateModel {
             last_rtt: Duration::MAX,
             round: Round::default(),
             last_round: Round::default(),
-            excess_loss: 0,
+            excess_lost_bytes: 0,
             reduced_at: Duration::ZERO,
             ceiling: u64::MAX,
             ceiling_step: 0,
@@ -115,7 +115,9 @@ impl RateModel {
         self.round.rtt_min = Some(self.round.rtt_min.map_or(rtt, |rtt_min| rtt_min.min(rtt)));
         self.round.acked_bytes += ack.bytes;
         self.round.app_limited_bytes += ack.bytes * u64::from(ack.is_app_limited);
-        self.excess_loss = self.excess_loss.saturating_sub(ack.bytes / LOSS_DIVISOR);
+        self.excess_lost_bytes = self
+            .excess_lost_bytes
+            .saturating_sub(ack.bytes / LOSS_DIVISOR);
         if let Phase::Startup { .. } = self.phase {
             let bytes_per_rtt = bytes_in(self.max_recent_rate(), self.rtt_min);
             // Grow only while over a quarter of the window is used and the queue is still short.
@@ -133,10 +135,10 @@ impl RateModel {
     /// Handles lost packets, the last of which was sent at `sent`.
     pub fn on_loss(&mut self, now: Duration, sent: Duration, bytes: u64) {
         if sent > self.reduced_at {
-            self.excess_loss += bytes;
+            self.excess_lost_bytes += bytes;
         }
         // Tolerate a burst of two packets plus 2 % of the window before assuming congestion.
-        if self.excess_loss > 2 * self.packet_bytes + self.window() / LOSS_DIVISOR {
+        if self.excess_lost_bytes > 2 * self.packet_bytes + self.window() / LOSS_DIVISOR {
             self.on_congestion(now, sent);
         }
     }
@@ -146,7 +148,7 @@ impl RateModel {
         if sent > self.reduced_at {
             self.ceiling = self.window() * 4 / 5;
             self.ceiling_step = (self.ceiling / 32).max(self.packet_bytes / 4);
-            (self.excess_loss, self.reduced_at) = (0, now);
+            (self.excess_lost_bytes, self.reduced_at) = (0, now);
             self.enter_cruise(CRUISE_ROUNDS);
         }
     }
@@ -194,9 +196,9 @@ impl RateModel {
             Phase::Cruise { rounds_left: 1 } => self.enter_probe(),
             Phase::Cruise { rounds_left } => self.enter_cruise(rounds_left - 1),
             Phase::Probe {
-                is_second: ref mut is_second @ false,
+                is_second: ref mut is_second_round @ false,
                 ..
-            } => *is_second = true,
+            } => *is_second_round = true,
             // The rate grew by more than half of the 25 % that was tried, so probe again.
             Phase::Probe { former_rate, .. } if rate > former_rate + former_rate / 8 => {
                 self.enter_probe()
@@ -215,10 +217,10 @@ impl RateModel {
     /// If other senders have built up a queue, the window is sized for the longer round trip that
     /// results. A window sized for an empty queue would let those senders starve this connection.
     fn enter_probe(&mut self) {
-        let (former_rate, is_second) = (self.max_recent_rate(), false);
+        let (former_rate, is_second_round) = (self.max_recent_rate(), false);
         self.phase = Phase::Probe {
             former_rate,
-            is_second,
+            is_second: is_second_round,
         };
         let rtt = self
             .target_rtt()

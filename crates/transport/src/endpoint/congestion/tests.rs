@@ -19,7 +19,7 @@ fn a_link_is_filled_with_few_drops_and_a_short_queue() {
             lost_permille: pick(&[0, 0, 1, 10]),
             pause_ms: 0,
         };
-        let stats = link.run(1);
+        let stats = link.run_senders(1);
         assert!(stats.shares[0] > 0.9, "{link:?} {stats:?}");
         // Allow more drops on the slowest link, where a single packet is a tenth of the window.
         let dropped_max = if link.mbit_per_s == 2 { 0.04 } else { 0.02 };
@@ -38,7 +38,7 @@ fn later_senders_get_a_share() {
             lost_permille: 0,
             pause_ms: 0,
         };
-        let stats = link.run(3);
+        let stats = link.run_senders(3);
         assert!(
             stats.shares.iter().all(|share| *share > 0.1),
             "{link:?} {stats:?}"
@@ -60,7 +60,7 @@ fn a_busy_receiver_does_not_shrink_the_window() {
             lost_permille: 5,
             pause_ms,
         };
-        let stats = link.run(1);
+        let stats = link.run_senders(1);
         assert!(stats.shares[0] > 0.9, "{link:?} {stats:?}");
     }
 }
@@ -104,7 +104,7 @@ struct Packet {
 
 impl Bottleneck {
     /// Simulates `senders` senders that start three seconds apart.
-    fn run(&self, senders: u64) -> RunStats {
+    fn run_senders(&self, senders: u64) -> RunStats {
         // `packet_us` is the time that the link needs to transmit one packet.
         let (rtt_us, packet_us) = (self.rtt_ms * 1_000, PACKET_BYTES * 8 / self.mbit_per_s);
         let mut senders = Vec::from_iter((0..senders).map(|number| Sender {
@@ -114,7 +114,7 @@ impl Bottleneck {
             rtt_us,
             delivered: 0,
         }));
-        let (mut rng, mut link_free_us, mut receiver_awake_us) = (Rng::new(1), 0, 0);
+        let (mut rng, mut link_busy_until_us, mut paused_until_us) = (Rng::new(1), 0, 0);
         let (mut sent, mut dropped, mut waited_us) = (0, 0, 0);
         for now in (0..RUN_US).step_by(1_000) {
             // Start with a random sender in each millisecond, so that no sender is favoured. The
@@ -124,18 +124,18 @@ impl Bottleneck {
                 let sender = &mut senders[index % count];
                 sender.process_feedback(now);
                 while sender.try_send(now) {
-                    link_free_us = now.max(link_free_us);
-                    let is_dropped = link_free_us - now > self.queue_ms * 1_000;
+                    link_busy_until_us = now.max(link_busy_until_us);
+                    let is_dropped = link_busy_until_us - now > self.queue_ms * 1_000;
                     sent += 1;
                     dropped += u64::from(is_dropped);
-                    waited_us += link_free_us - now;
-                    link_free_us += packet_us * u64::from(!is_dropped);
-                    if self.pause_ms > 0 && link_free_us > receiver_awake_us {
-                        receiver_awake_us = link_free_us + rng.below(self.pause_ms * 1_000);
+                    waited_us += link_busy_until_us - now;
+                    link_busy_until_us += packet_us * u64::from(!is_dropped);
+                    if self.pause_ms > 0 && link_busy_until_us > paused_until_us {
+                        paused_until_us = link_busy_until_us + rng.below(self.pause_ms * 1_000);
                     }
                     sender.in_flight.push_back(Packet {
                         sent_us: now,
-                        feedback_at_us: link_free_us.max(receiver_awake_us) + rtt_us,
+                        feedback_at_us: link_busy_until_us.max(paused_until_us) + rtt_us,
                         is_lost: is_dropped || rng.below(1_000) < self.lost_permille,
                     });
                 }

@@ -16,23 +16,23 @@ pub(super) struct MinSize {
 
 /// Returns a lower bound on what one list item expands to. For example, `x for x in range(10) for y
 /// in range(20)` produces 200 values, each of at least `SLOT_BYTES` bytes.
-pub(super) fn least_size(item: &Item, variables: &BTreeMap<Rc<str>, Value>) -> MinSize {
+pub(super) fn min_size(item: &Item, variables: &BTreeMap<Rc<str>, Value>) -> MinSize {
     Estimator {
         variables,
-        shadowed: Vec::new(),
+        loop_variables: Vec::new(),
     }
-    .least_size(item)
+    .min_size(item)
 }
 
 struct Estimator<'a> {
     variables: &'a BTreeMap<Rc<str>, Value>,
     /// The variables of the enclosing loops. Their values are not known.
-    shadowed: Vec<&'a str>,
+    loop_variables: Vec<&'a str>,
 }
 
 impl<'a> Estimator<'a> {
-    fn least_size(&mut self, item: &'a Item) -> MinSize {
-        let outer_count = self.shadowed.len();
+    fn min_size(&mut self, item: &'a Item) -> MinSize {
+        let outer_count = self.loop_variables.len();
         let mut items = 1_u64;
         for clause in &item.loops {
             // A loop with an `if` or an unknown length may yield nothing, so it counts as zero.
@@ -40,16 +40,16 @@ impl<'a> Estimator<'a> {
                 .known_length(&clause.list)
                 .filter(|_| clause.condition.is_none());
             items = items.saturating_mul(iterations.unwrap_or(0) as u64);
-            self.shadowed.push(&clause.name);
+            self.loop_variables.push(&clause.name);
         }
         let mut bytes = SLOT_BYTES;
         if let Expression::List(list) = &item.value {
             bytes = list
                 .iter()
-                .map(|inner| self.least_size(inner).bytes)
+                .map(|inner| self.min_size(inner).bytes)
                 .fold(bytes, u64::saturating_add);
         }
-        self.shadowed.truncate(outer_count);
+        self.loop_variables.truncate(outer_count);
         MinSize {
             items,
             bytes: bytes.saturating_mul(items),
@@ -74,7 +74,7 @@ impl<'a> Estimator<'a> {
 
     fn known_value(&self, expression: &Expression) -> Option<Value> {
         if let Expression::Name(_, name) = expression
-            && !self.shadowed.contains(&name.as_str())
+            && !self.loop_variables.contains(&name.as_str())
         {
             return self.variables.get(name.as_str()).cloned();
         }

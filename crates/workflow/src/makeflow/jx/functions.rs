@@ -26,7 +26,7 @@ impl Evaluator<'_> {
         if let ("select" | "where" | "project", [list, body]) = (name, arguments) {
             return self.for_each(offset, name == "project", list, body);
         }
-        let values = arguments.iter().map(|argument| self.value(argument));
+        let values = arguments.iter().map(|argument| self.eval(argument));
         let values: Vec<Value> = values.collect::<Result<_, _>>()?;
         for value in &values {
             // Charge for reading each argument. `len` of a list or object reads no items.
@@ -69,7 +69,7 @@ impl Evaluator<'_> {
         list: &Expression,
         body: &Expression,
     ) -> Result<Value, SyntaxError> {
-        let Value::Array(items) = self.value(list)? else {
+        let Value::Array(items) = self.eval(list)? else {
             return Err(self.error(offset, "the first argument must be a list"));
         };
         let mut results = Vec::new();
@@ -83,7 +83,7 @@ impl Evaluator<'_> {
             };
             let shadowed: Vec<_> = fields.map(bind).collect();
             self.usage.steps += shadowed.len() as u64;
-            let value = self.value(body)?;
+            let value = self.eval(body)?;
             for (name, value) in shadowed {
                 self.bind(&name, value);
             }

@@ -92,15 +92,15 @@ struct Parser<'a> {
 }
 
 /// The binary operators, lowest precedence first.
-const LEVELS: [&[&str]; 5] = [
+const PRECEDENCE_LEVELS: [&[&str]; 5] = [
     &["or"],
     &["and"],
     &["==", "!=", "<=", ">=", "<", ">"],
     &["+", "-"],
     &["*", "/", "%"],
 ];
-/// The index of the comparisons in `LEVELS`. `not` has the next lower precedence.
-const COMPARISON: usize = 2;
+/// The index of the comparisons in `PRECEDENCE_LEVELS`. `not` has the next lower precedence.
+const COMPARISON_LEVEL: usize = 2;
 
 impl Parser<'_> {
     fn error(&self, message: impl Into<Problem>) -> SyntaxError {
@@ -171,12 +171,12 @@ impl Parser<'_> {
     }
 
     fn binary(&mut self, level: usize) -> Result<Expression, SyntaxError> {
-        let Some(operators) = LEVELS.get(level) else {
+        let Some(operators) = PRECEDENCE_LEVELS.get(level) else {
             return self.unary();
         };
         self.skip_trivia();
         let offset = self.at;
-        if level == COMPARISON && self.take("not") {
+        if level == COMPARISON_LEVEL && self.take("not") {
             self.depth += 1;
             self.check_depth(self.depth)?;
             let operand = self.binary(level)?;

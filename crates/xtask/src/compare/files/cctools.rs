@@ -22,7 +22,7 @@ use anyhow::{Context as _, Result, ensure};
 use super::super::server::{NetworkNamespace, ObservedProcess};
 use super::super::work_queue;
 use super::Measurement;
-use super::load::{FileLoad, input, output};
+use super::load::{FileWorkload, input, output};
 use crate::clock::Stopwatch;
 
 /// Which system to run, and in which topology.
@@ -94,7 +94,7 @@ impl Topology {
 }
 
 /// Times the workload from the moment all workers have connected until makeflow has every output.
-pub fn measure(load: &FileLoad, folder: &Path, topology: Topology) -> Result<Measurement> {
+pub fn measure(load: &FileWorkload, folder: &Path, topology: Topology) -> Result<Measurement> {
     let work = folder.join("work");
     fs::write(
         work.join("flow.mf"),
@@ -146,16 +146,16 @@ fn bytes_sent(log: &str) -> Result<u64> {
 /// Starts a foreman for each site, and returns the foremen and their ports.
 fn start_foremen(
     namespace: &NetworkNamespace,
-    load: &FileLoad,
+    load: &FileWorkload,
     folder: &Path,
-    manager: &str,
+    manager_port: &str,
 ) -> Result<(Vec<ObservedProcess>, Vec<String>)> {
     let (mut foremen, mut ports) = (Vec::new(), Vec::new());
     for site in 0..load.sites {
         let home = folder.join(format!("site.{site}"));
         fs::create_dir(&home)?;
         // Start the foremen one at a time. Otherwise two may choose the same port, and one exits.
-        let (foreman, port) = work_queue::start_foreman(namespace, &home, manager)?;
+        let (foreman, port) = work_queue::start_foreman(namespace, &home, manager_port)?;
         foremen.push(foreman);
         ports.push(port);
     }
@@ -201,7 +201,7 @@ fn as_strs(owned: &[String]) -> Vec<&str> {
     owned.iter().map(String::as_str).collect()
 }
 
-fn makeflow_rules(load: &FileLoad, startup_delay_s: u64) -> String {
+fn makeflow_rules(load: &FileWorkload, startup_delay_s: u64) -> String {
     let mut text =
         format!("CORES=1\nMEMORY=10\nDISK=10\nready:\n\tsleep {startup_delay_s} && echo > ready\n");
     for task in 1..=load.tasks {
@@ -210,7 +210,7 @@ fn makeflow_rules(load: &FileLoad, startup_delay_s: u64) -> String {
         let _ = write!(
             text,
             "{output_name}: {} {input_name} ready\n\t{command}\n",
-            FileLoad::SHARED
+            FileWorkload::SHARED
         );
     }
     text

@@ -10,7 +10,7 @@ use std::thread;
 use anyhow::{Context as _, Result};
 
 use super::super::{in_parallel, run_program};
-use super::load::{FileLoad, input, output};
+use super::load::{FileWorkload, input, output};
 use super::{Measurement, recreate_dir};
 use crate::clock::Stopwatch;
 
@@ -36,13 +36,13 @@ impl Tool {
 
 /// The directories that represent the hosts.
 struct Hierarchy<'a> {
-    load: &'a FileLoad,
+    load: &'a FileWorkload,
     folder: &'a Path,
     tool: Tool,
 }
 
 /// Runs the workload with one concurrent copy per core.
-pub fn measure(load: &FileLoad, folder: &Path, tool: Tool) -> Result<Measurement> {
+pub fn measure(load: &FileWorkload, folder: &Path, tool: Tool) -> Result<Measurement> {
     let hierarchy = Hierarchy { load, folder, tool };
     let workers = load.sites * load.workers_per_site;
     for worker in 0..workers {
@@ -53,7 +53,7 @@ pub fn measure(load: &FileLoad, folder: &Path, tool: Tool) -> Result<Measurement
     }
     recreate_dir(&hierarchy.master_dir())?;
     let stopwatch = Stopwatch::start();
-    let shared = Path::new(FileLoad::SHARED);
+    let shared = Path::new(FileWorkload::SHARED);
     let work = folder.join("work");
     in_parallel(cores(), load.sites, |site| {
         tool.copy(&work.join(shared), &hierarchy.site_dir(site).join(shared))
@@ -84,8 +84,8 @@ impl Hierarchy<'_> {
         fs::create_dir(&sandbox)?;
         self.copy_through(&input(task), [&work, &site, &worker_folder, &sandbox])?;
         fs::hard_link(
-            worker_folder.join(FileLoad::SHARED),
-            sandbox.join(FileLoad::SHARED),
+            worker_folder.join(FileWorkload::SHARED),
+            sandbox.join(FileWorkload::SHARED),
         )?;
         let mut shell = Command::new("sh");
         shell.args(["-c", &self.load.command(&task.to_string())]);

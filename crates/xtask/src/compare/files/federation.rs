@@ -13,25 +13,25 @@ use serde_json::Value;
 use super::super::capture_stdout;
 use super::super::server::{Process, wait_until};
 use super::Measurement;
-use super::load::FileLoad;
+use super::load::FileWorkload;
 use crate::clock::Stopwatch;
 
 /// A master, its foremen and their workers, all started with empty stores.
 struct Federation<'a> {
-    load: &'a FileLoad,
+    load: &'a FileWorkload,
     folder: &'a Path,
     processes: Vec<Process>,
     master: String,
 }
 
 /// Runs the workload on a new federation.
-pub fn measure(load: &FileLoad, folder: &Path) -> Result<Measurement> {
+pub fn measure(load: &FileWorkload, folder: &Path) -> Result<Measurement> {
     let federation = Federation::start(load, folder)?;
-    let before = federation.sent()?;
+    let before = federation.bytes_sent_by_site()?;
     let stopwatch = Stopwatch::start();
     let tasks_by_site = federation.run()?;
     let seconds = stopwatch.elapsed().as_secs_f64();
-    let after = federation.sent()?;
+    let after = federation.bytes_sent_by_site()?;
     // The bytes sent to a site, divided by the size of the inputs that the site needed.
     let sent_ratio = |(site, sent): (String, u64)| {
         let tasks = tasks_by_site.get(&site).copied().unwrap_or(0);
@@ -46,7 +46,7 @@ pub fn measure(load: &FileLoad, folder: &Path) -> Result<Measurement> {
 
 impl<'a> Federation<'a> {
     /// Starts all daemons, and waits until the master knows of every worker.
-    fn start(load: &'a FileLoad, folder: &'a Path) -> Result<Self> {
+    fn start(load: &'a FileWorkload, folder: &'a Path) -> Result<Self> {
         let mut federation = Self {
             load,
             folder,
@@ -130,7 +130,7 @@ impl<'a> Federation<'a> {
         let task_range = format!("1-{}", self.load.tasks);
         let mut command = self.muster_command(&["run", "--quiet", "--master", &self.master]);
         command
-            .args(["--array", &task_range, "--input", FileLoad::SHARED])
+            .args(["--array", &task_range, "--input", FileWorkload::SHARED])
             .args(["--input", "in.{}", "--output", "out.{}"])
             .args(["--", "sh", "-c", &script]);
         let stdout = capture_stdout(&mut command)?;
@@ -146,8 +146,8 @@ impl<'a> Federation<'a> {
     }
 
     /// Returns the bytes that the master has sent to each site so far, including protocol overhead.
-    fn sent(&self) -> Result<BTreeMap<String, u64>> {
-        sent(&self.status()?)
+    fn bytes_sent_by_site(&self) -> Result<BTreeMap<String, u64>> {
+        bytes_sent_by_site(&self.status()?)
     }
 
     fn status(&self) -> Result<Value> {
@@ -168,7 +168,7 @@ impl Drop for Federation<'_> {
     }
 }
 
-fn sent(status: &Value) -> Result<BTreeMap<String, u64>> {
+fn bytes_sent_by_site(status: &Value) -> Result<BTreeMap<String, u64>> {
     ensure!(
         status["schema"] == "muster.status/1",
         "this xtask does not know the schema {}",
@@ -192,7 +192,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 mod tests {
     use serde_json::json;
 
-    use super::sent;
+    use super::bytes_sent_by_site;
 
     #[test]
     fn bytes_sent_to_foremen_are_parsed_from_status_json() {
@@ -201,8 +201,8 @@ mod tests {
             {"role": "client", "site": "", "sent_bytes": 9},
             {"role": "foreman", "site": "b", "sent_bytes": 8},
         ]});
-        let sent_bytes: Vec<u64> = sent(&status).unwrap().into_values().collect();
+        let sent_bytes: Vec<u64> = bytes_sent_by_site(&status).unwrap().into_values().collect();
         assert_eq!(sent_bytes, [7, 8]);
-        assert!(sent(&json!({"schema": "muster.status/2", "links": []})).is_err());
+        assert!(bytes_sent_by_site(&json!({"schema": "muster.status/2", "links": []})).is_err());
     }
 }

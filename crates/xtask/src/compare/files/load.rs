@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, ensure};
 
 /// The workload's parameters.
-pub struct FileLoad {
+pub struct FileWorkload {
     pub tasks: u64,
     pub shared_bytes: u64,
     /// The size of each task's own input, and of its output.
@@ -21,7 +21,7 @@ pub struct FileLoad {
     pub muster: PathBuf,
 }
 
-impl FileLoad {
+impl FileWorkload {
     /// The name of the file that all tasks read.
     pub const SHARED: &str = "shared.bin";
 
@@ -107,11 +107,11 @@ pub mod tests {
     use super::*;
 
     /// Returns a workload of a few small files, in a directory named after `test`.
-    pub fn small_workload(test: &str) -> FileLoad {
+    pub fn small_workload(test: &str) -> FileWorkload {
         let name = format!("xtask-{test}-{}", std::process::id());
         let scratch = std::env::temp_dir().join(name);
         let _ = fs::remove_dir_all(&scratch);
-        FileLoad {
+        FileWorkload {
             tasks: 3,
             shared_bytes: 4096,
             own_bytes: 1024,

@@ -5,13 +5,13 @@ use std::fmt::Write as _;
 use super::super::ROUNDS;
 use super::super::table::median;
 use super::copies::cores;
-use super::load::FileLoad;
+use super::load::FileWorkload;
 use super::{Contender, Entry};
 
 /// Formats each system's median time, in seconds and relative to `cp`. The column `sent/site` is
 /// the bytes that the master sent to a site, divided by the size of the site's inputs, so 1 is
 /// ideal.
-pub fn format_table(load: &FileLoad, entries: &[Entry]) -> String {
+pub fn format_table(load: &FileWorkload, entries: &[Entry]) -> String {
     let mut text = format!(
         "\n{} tasks, {} MiB shared, {} KiB in and {} KiB out of each, {} sites of {} workers, medians of {ROUNDS}\n\n",
         load.tasks,

@@ -19,39 +19,39 @@ use rustix::io::Errno;
 use super::{DownloadDir, ResultFile, TempFile, WrittenContents, path_of, random_name};
 
 impl DownloadDir {
-    /// Moves or copies `source` to a temporary name in the destination directory of `file`. Returns
-    /// `None` if `source` is missing or damaged. A moved file that is never published is moved
+    /// Moves or copies `origin` to a temporary name in the destination directory of `file`. Returns
+    /// `None` if `origin` is missing or damaged. A moved file that is never published is moved
     /// back.
     pub(crate) fn take_direct(
         &self,
         file: &ResultFile,
-        source: &Path,
+        origin: &Path,
     ) -> io::Result<Option<TempFile>> {
-        let Ok(source_file) = File::open(source) else {
+        let Ok(origin_file) = File::open(origin) else {
             return Ok(None);
         };
-        let metadata = source_file.metadata()?;
+        let metadata = origin_file.metadata()?;
         if metadata.len() != file.bytes() {
             return Ok(None);
         }
         let (dir, name) = self.locate(&file.target.name)?;
         let temp_name = random_name();
-        if !has_new_file_attributes(&source_file, metadata.gid(), &dir)?
-            || renameat(CWD, source, &dir, &temp_name).is_err()
+        if !has_new_file_attributes(&origin_file, metadata.gid(), &dir)?
+            || renameat(CWD, origin, &dir, &temp_name).is_err()
         {
-            return self.copy_direct(file, source_file, source);
+            return self.copy_direct(file, origin_file, origin);
         }
         let temp_file = TempFile {
             dir: dir.into(),
             durability: self.durability,
-            file: source_file,
+            file: origin_file,
             temp_name,
             is_renamed: false.into(),
             is_flushed: false,
             keep_on_drop: false,
             name,
             contents: WrittenContents::Moved(file.digest()),
-            origin: Some(source.to_owned()),
+            origin: Some(origin.to_owned()),
             bytes: file.bytes(),
             task: file.task,
             attributes: file.attributes,
@@ -68,12 +68,12 @@ impl DownloadDir {
     fn copy_direct(
         &self,
         file: &ResultFile,
-        mut source_file: File,
-        source: &Path,
+        mut origin_file: File,
+        origin: &Path,
     ) -> io::Result<Option<TempFile>> {
         let mut copy = self.create_file(file)?;
         let mut chunk = Vec::with_capacity(BUFFER_BYTES);
-        while (&mut source_file)
+        while (&mut origin_file)
             .take(BUFFER_BYTES as u64)
             .read_to_end(&mut chunk)?
             > 0
@@ -81,7 +81,7 @@ impl DownloadDir {
             copy.write(&chunk)?;
             chunk.clear();
         }
-        copy.origin = Some(source.to_owned());
+        copy.origin = Some(origin.to_owned());
         (copy.matches(file.digest()).then(|| copy.complete())).transpose()
     }
 }

@@ -165,19 +165,19 @@ pub(super) fn find_row_without_data(layout: &Layout) -> Option<TableAmbiguity> {
     // The first row has units if each of its cells could belong to such a row. `-`, `[kg]` and
     // `(kg)` always can. Above numbers, so can plain text such as `kg`, provided that the table
     // also has a text column. Above text, so can an empty cell or a label such as `Units`.
-    let is_unit = |column: usize| {
+    let fits_unit_row = |column: usize| {
         let text = first.text(column);
-        let is_marked = text == "-" || text.starts_with(['[', '(']);
+        let is_dash_or_bracketed = text == "-" || text.starts_with(['[', '(']);
         if numeric.contains(&column) {
-            is_marked
+            is_dash_or_bracketed
                 || ValueKind::of(text) != ValueKind::Number
                     && numeric.len() < layout.width
                     && ValueKind::of(text) != ValueKind::Missing
         } else {
-            is_marked || text.is_empty() || text.to_lowercase().starts_with("unit")
+            is_dash_or_bracketed || text.is_empty() || text.to_lowercase().starts_with("unit")
         }
     };
-    if !numeric.is_empty() && (0..layout.width).all(is_unit) {
+    if !numeric.is_empty() && (0..layout.width).all(fits_unit_row) {
         return Some(TableAmbiguity::new(
             first.line,
             "this row seems to have units",
@@ -185,7 +185,7 @@ pub(super) fn find_row_without_data(layout: &Layout) -> Option<TableAmbiguity> {
         ));
     }
     let (last, rows_above) = layout.rows.split_last()?;
-    let is_label = |column| {
+    let is_total_label = |column| {
         TOTALS.contains(
             &last
                 .text(column)
@@ -204,7 +204,7 @@ pub(super) fn find_row_without_data(layout: &Layout) -> Option<TableAmbiguity> {
             .is_some_and(|total| (sum - total).abs() <= 1e-3 * sum.abs())
     };
     let is_total =
-        (0..layout.width).any(is_label) && numeric_columns(rows_above).iter().any(is_sum);
+        (0..layout.width).any(is_total_label) && numeric_columns(rows_above).iter().any(is_sum);
     is_total.then(|| TableAmbiguity::new(last.line, "this row seems to have totals", REMEDY))
 }
 

@@ -83,7 +83,7 @@ pub(super) fn find(
 /// Chooses among the layouts with single-character separators and the whitespace-separated layout.
 fn choose(
     mut candidates: Vec<Layout>,
-    read_blanks: impl FnOnce() -> Option<Layout>,
+    read_with_whitespace: impl FnOnce() -> Option<Layout>,
     purpose: Purpose<'_>,
     ambiguities: &mut Vec<TableAmbiguity>,
 ) -> Option<Layout> {
@@ -95,7 +95,7 @@ fn choose(
     // The best layout fits poorly, so try whitespace as the separator. That layout must have a used
     // name, or else the rank (no used name, several columns, rows of equal width).
     if !best.has_used_name && (best.width == 1 || best.ragged_row().is_some()) {
-        let blanks = read_blanks()
+        let blanks = read_with_whitespace()
             .filter(|layout| layout.has_used_name || layout.rank() == (false, true, true));
         let is_needed = |blanks: &Layout| blanks.has_used_name || uses_second_column(purpose);
         match blanks {
@@ -242,22 +242,23 @@ impl HeaderVotes {
     fn count(row: &Record, below: &[Record]) -> HeaderVotes {
         let mut votes = HeaderVotes::default();
         for index in 0..row.fields.len() {
-            let (cell_kind, column) = (ValueKind::of(row.text(index)), column_kind(below, index));
+            let (cell_kind, kind_below) =
+                (ValueKind::of(row.text(index)), column_kind(below, index));
             // Ignore an empty first cell, because the index column of an exported data frame has no
             // name.
             let is_index = index == 0 && row.text(index).is_empty();
             let is_number_substitute =
                 ["auto", "inf", "all", "default", "off"].contains(&row.text(index));
-            votes.has_numeric_value |= column == ValueKind::Number
+            votes.has_numeric_value |= kind_below == ValueKind::Number
                 && !is_index
                 && (cell_kind == ValueKind::Missing || is_number_substitute);
-            if cell_kind == ValueKind::Missing || column <= ValueKind::Word {
+            if cell_kind == ValueKind::Missing || kind_below <= ValueKind::Word {
                 continue;
             }
             // A cell that is more name-like than the values below it suggests a header, like `size`
             // above numbers. A path above paths, or a number above numbers, suggests data.
-            votes.for_header += usize::from(cell_kind < column);
-            votes.for_data += usize::from(cell_kind == column && cell_kind > ValueKind::Code);
+            votes.for_header += usize::from(cell_kind < kind_below);
+            votes.for_data += usize::from(cell_kind == kind_below && cell_kind > ValueKind::Code);
             votes.has_numeric_value |= cell_kind == ValueKind::Number;
         }
         votes
@@ -298,14 +299,14 @@ fn has_any_name(row: &Record, used_names: &[&str]) -> bool {
 fn count_titles(rows: &[Record]) -> usize {
     let width = rows.last().map_or(0, |row| row.fields.len());
     let is_comment = |row: &&Record| row.is_comment() && row.fields.len() != width;
-    let comments = rows.iter().take_while(is_comment).count();
+    let comment_count = rows.iter().take_while(is_comment).count();
     let is_sparse = |row: &&Record| {
         row.is_comment() || row.filled_count() <= width / 2 && !row.text(0).is_empty()
     };
-    let sparse = rows.iter().take(TITLES_MAX).take_while(is_sparse).count();
-    match rows[sparse..].split_first() {
-        Some((header, below)) if HeaderVotes::count(header, below).is_header() => sparse,
-        Some(_) | None => comments,
+    let sparse_count = rows.iter().take(TITLES_MAX).take_while(is_sparse).count();
+    match rows[sparse_count..].split_first() {
+        Some((header, below)) if HeaderVotes::count(header, below).is_header() => sparse_count,
+        Some(_) | None => comment_count,
     }
 }
 

@@ -81,7 +81,7 @@ impl Separator {
 pub(super) fn read_records(text: &str, separator: &Separator) -> Option<Vec<Record>> {
     let mut reader = Reader {
         rest: text,
-        line_bytes: 0,
+        line_bytes_left: 0,
         line: 1,
         separator,
     };
@@ -98,7 +98,7 @@ pub(super) fn read_records(text: &str, separator: &Separator) -> Option<Vec<Reco
 struct Reader<'a> {
     rest: &'a str,
     /// The number of bytes in `rest` before the next line break.
-    line_bytes: usize,
+    line_bytes_left: usize,
     line: u64,
     separator: &'a Separator,
 }
@@ -112,8 +112,8 @@ impl<'a> Reader<'a> {
         let (line, mut fields) = (self.line, Vec::new());
         loop {
             let quoted = self.read_quoted()?;
-            let next = self.separator.find(&self.rest[..self.line_bytes]);
-            let (start, end) = next.unwrap_or((self.line_bytes, self.line_bytes));
+            let next = self.separator.find(&self.rest[..self.line_bytes_left]);
+            let (start, end) = next.unwrap_or((self.line_bytes_left, self.line_bytes_left));
             let unquoted = &self.take(end)[..start];
             // `nfc` normalises Unicode, so that an accented letter always has the same bytes.
             let text = match &quoted {
@@ -160,7 +160,7 @@ impl<'a> Reader<'a> {
             text.push('"');
         }
         let length = self.rest.len() - unread.len();
-        if length <= self.line_bytes {
+        if length <= self.line_bytes_left {
             self.take(length);
         } else {
             self.line += text.replace("\r\n", "\n").matches(LINE_BREAKS).count() as u64;
@@ -174,12 +174,12 @@ impl<'a> Reader<'a> {
     fn take(&mut self, bytes: usize) -> &'a str {
         let taken;
         (taken, self.rest) = self.rest.split_at(bytes);
-        self.line_bytes -= bytes;
+        self.line_bytes_left -= bytes;
         taken
     }
 
     fn find_line_end(&mut self) {
-        self.line_bytes = self.rest.find(LINE_BREAKS).unwrap_or(self.rest.len());
+        self.line_bytes_left = self.rest.find(LINE_BREAKS).unwrap_or(self.rest.len());
     }
 }
 

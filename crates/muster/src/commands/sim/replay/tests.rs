@@ -122,7 +122,7 @@ fn all_algorithms_are_simulated_by_default() {
     };
     // Each count includes one baseline simulation without overrides. So the six algorithms give 6 +
     // 1 simulations, and two algorithms with two `fast_abort` values give 2 * 2 + 1.
-    let count = |args| settings(&args).map(|settings| settings.len());
+    let count = |args| overrides_per_simulation(&args).map(|settings| settings.len());
     assert_eq!(
         count(args(&[], &[])).expect("the default options are valid"),
         7

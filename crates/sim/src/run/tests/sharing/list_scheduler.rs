@@ -38,16 +38,21 @@ pub(super) fn schedule(workload: &Workload, order: Order) -> Vec<Vec<u64>> {
             .iter()
             .flat_map(|cluster| vec![cluster.size; cluster.workers]),
     );
-    let mut ends = Vec::from_iter(submits.iter().map(|submit| vec![NEVER; submit.run_s.len()]));
-    let mut events = BTreeSet::from_iter(submits.iter().map(|submit| submit.at_s));
+    let mut ends = Vec::from_iter(
+        submits
+            .iter()
+            .map(|submit| vec![NEVER; submit.run_times_s.len()]),
+    );
+    let mut event_times_s = BTreeSet::from_iter(submits.iter().map(|submit| submit.at_s));
     let mut running: Vec<RunningTask> = Vec::new();
-    while let Some(now) = events.pop_first() {
+    while let Some(now) = event_times_s.pop_first() {
         running.retain(|run| run.end_s > now);
-        let (mut free, mut cores) = (workers.clone(), vec![[0; PEOPLE]; workload.weights.len()]);
+        let (mut free, mut cores_in_use) =
+            (workers.clone(), vec![[0; PEOPLE]; workload.weights.len()]);
         for run in &running {
             let submit = &submits[run.submit];
             occupy(&mut free[run.worker], run.size);
-            cores[submit.project][submit.person] += submit.size[0];
+            cores_in_use[submit.project][submit.person] += submit.size[0];
         }
         let mut ready = Vec::from_iter(
             submits
@@ -61,7 +66,7 @@ pub(super) fn schedule(workload: &Workload, order: Order) -> Vec<Vec<u64>> {
             .filter(|submit_index| !ready[*submit_index].is_empty())
             .min_by_key(|submit_index| {
                 (order == Order::Shared)
-                    .then(|| service_order_key(workload, &submits[*submit_index], &cores))
+                    .then(|| service_order_key(workload, &submits[*submit_index], &cores_in_use))
             })
         {
             let (submit, task) = (
@@ -74,7 +79,7 @@ pub(super) fn schedule(workload: &Workload, order: Order) -> Vec<Vec<u64>> {
                 .copied()
                 .filter(|worker| fits(size, workers[*worker]));
             if let Some(worker) = suitable.clone().find(|worker| fits(size, free[*worker])) {
-                let end_s = now + submit.run_s[task];
+                let end_s = now + submit.run_times_s[task];
                 occupy(&mut free[worker], size);
                 running.push(RunningTask {
                     submit: submit_index,
@@ -82,7 +87,7 @@ pub(super) fn schedule(workload: &Workload, order: Order) -> Vec<Vec<u64>> {
                     worker,
                     end_s,
                 });
-                events.insert(end_s);
+                event_times_s.insert(end_s);
                 ends[submit_index][task] = end_s;
             } else if let Some(reserved) = suitable.max_by_key(|worker| free[*worker][0]) {
                 unreserved.retain(|worker| *worker != reserved);
@@ -91,7 +96,7 @@ pub(super) fn schedule(workload: &Workload, order: Order) -> Vec<Vec<u64>> {
                 ready[submit_index].clear();
                 continue;
             }
-            cores[submit.project][submit.person] += submit.size[0];
+            cores_in_use[submit.project][submit.person] += submit.size[0];
         }
     }
     ends
@@ -106,10 +111,10 @@ pub(super) fn schedule(workload: &Workload, order: Order) -> Vec<Vec<u64>> {
 fn service_order_key(
     workload: &Workload,
     submit: &Submit,
-    cores: &[[u64; PEOPLE]],
+    cores_in_use: &[[u64; PEOPLE]],
 ) -> impl Ord + use<> {
     let fits_standard_worker = fits(submit.size, workload.clusters[0].size);
-    let cores_by_person = cores[submit.project];
+    let cores_by_person = cores_in_use[submit.project];
     // The weights are 1, 2 or 3, so the factor 6 keeps the division exact.
     let weighted_cores = 6 * cores_by_person.iter().sum::<u64>() / workload.weights[submit.project];
     (
@@ -121,11 +126,11 @@ fn service_order_key(
     )
 }
 
-/// Returns the unstarted tasks that may start now. A submit is a pipeline with `step_width` tasks
+/// Returns the unstarted tasks that may start now. A submit is a pipeline with `stage_width` tasks
 /// per stage. With 10 tasks per stage, task 13 waits for task 3.
 fn ready_tasks(now: u64, submit: &Submit, ends: &[u64]) -> VecDeque<usize> {
     let ready_at = |task: usize| {
-        task.checked_sub(submit.step_width)
+        task.checked_sub(submit.stage_width)
             .map_or(submit.at_s, |before| ends[before])
     };
     (0..ends.len())

@@ -13,10 +13,10 @@ pub(super) struct Submit {
     pub priority: u64,
     pub size: Size,
     pub at_s: u64,
-    pub run_s: Vec<u64>,
+    pub run_times_s: Vec<u64>,
     /// The number of tasks in each stage of a pipeline. With 10, tasks 0 to 9 are independent, task
     /// 10 depends on task 0, task 11 on task 1, and so on.
-    pub step_width: usize,
+    pub stage_width: usize,
     has_time_limit: bool,
     /// The memory in megabytes and the time limit in seconds of each task. Empty if all tasks
     /// request the same.
@@ -98,10 +98,10 @@ impl Workload {
         workload.extra_sites_toml = if is_possible { extra_site } else { SLOW_SITE }.to_owned();
         workload.has_wall_times = rng.below(2) == 0;
         for submit in &mut workload.submits {
-            submit.run_s.truncate(400);
+            submit.run_times_s.truncate(400);
             submit.has_time_limit &= extra_site != SLOW_CPUS;
             submit.output_mb = if extra_site == SLOW_UPLOADS { 500 } else { 0 };
-            for run_s in &submit.run_s {
+            for run_s in &submit.run_times_s {
                 let memory = submit.size[1] + rng.below(12_000);
                 submit
                     .per_task_requests
@@ -191,10 +191,10 @@ impl Submit {
             priority: u64::from(!is_large && rng.below(3) == 0),
             size,
             at_s,
-            run_s: (0..count)
+            run_times_s: (0..count)
                 .map(|_| rng.between(RUN_MAX_S / 2, RUN_MAX_S))
                 .collect(),
-            step_width: count.div_ceil(stages) as usize,
+            stage_width: count.div_ceil(stages) as usize,
             has_time_limit: rng.below(2) == 0,
             per_task_requests: Vec::new(),
             output_mb: 0,
@@ -228,9 +228,9 @@ impl Submit {
         );
         text += &format!("output = '{}MB'\n", self.output_mb);
         text += "list = '''\nid,run_time,after,memory,task_time_limit\n";
-        for (task, run_s) in self.run_s.iter().enumerate() {
+        for (task, run_s) in self.run_times_s.iter().enumerate() {
             let after = task
-                .checked_sub(self.step_width)
+                .checked_sub(self.stage_width)
                 .map(|predecessor| predecessor.to_string());
             let task_request = self.per_task_requests.get(task).copied();
             let (memory, limit) = task_request.unwrap_or((*memory, RUN_MAX_S + 60));
