@@ -29,8 +29,12 @@ const KINDS_MAX: usize = 64;
 
 impl Traffic {
     pub fn add_kind(&mut self, name: &str, level: ActorLevel) -> u16 {
+        let kind = (name.to_owned(), level);
+        if let Some(index) = self.kinds.iter().position(|known| *known == kind) {
+            return index as u16;
+        }
         if self.kinds.len() < KINDS_MAX {
-            self.kinds.push((name.to_owned(), level));
+            self.kinds.push(kind);
         }
         self.pairs
             .resize_with(KINDS_MAX * KINDS_MAX, LinkReport::default);
