@@ -22,6 +22,7 @@ pub(crate) mod ownership;
 pub(crate) mod packed_streams;
 pub(crate) mod project;
 pub(crate) mod retry;
+mod spared_tasks;
 pub(crate) mod submit_table;
 pub(crate) mod update;
 
@@ -63,7 +64,11 @@ impl Users {
     }
 
     pub fn deadline(&self) -> Option<Deadline> {
-        let deadlines = [self.failed_timers.deadline(), self.keys.deadline()];
+        let deadlines = [
+            self.failed_timers.deadline(),
+            self.keys.deadline(),
+            self.cancellations.spared.deadline(),
+        ];
         deadlines.into_iter().flatten().min()
     }
 }

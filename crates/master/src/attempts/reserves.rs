@@ -17,7 +17,7 @@ mod started;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_proto::limits::{RESERVE_LIFETIME, RESERVED_TASKS_MAX};
+use muster_proto::limits::{FOREMAN_GRACE, RESERVE_LIFETIME, RESERVED_TASKS_MAX};
 use muster_proto::machine::Deadline;
 use muster_proto::task::FailureLimit;
 use muster_proto::wire::{Inventory, ReserveOffer, ReserveState, ReserveStatus};
@@ -52,6 +52,8 @@ pub(crate) struct Reserves {
     entries_to_remove: BTreeSet<TaskId>,
     /// Decides when the reserves are recomputed.
     timer: PlanTimer,
+    /// When a site last reported a result from its reserve.
+    last_result_at: Option<Time>,
 }
 
 #[derive(Debug, Default)]
@@ -235,6 +237,16 @@ impl Reserves {
             .then(|| holder.site.clone())
     }
 
+    /// Returns until when reconnecting sites may still report results from their reserves.
+    pub fn results_expected_until(&self) -> Time {
+        let absences = self.sites.values().filter_map(|site| site.absent_since);
+        absences
+            .map(|since| since + FOREMAN_GRACE)
+            .chain(self.last_result_at.map(|at| at + DEAD_LINK_DELAY))
+            .max()
+            .unwrap_or_default()
+    }
+
     /// Takes a task out of its reserve, if it is in one.
     pub fn withdraw(&mut self, state: &DurableState, task: TaskId) {
         if let Some(entry) = state.reserves.get(task)
@@ -374,3 +386,6 @@ impl Reserves {
 
 /// How long reserves stay withdrawn if the command that stops the master is interrupted.
 const SUSPENSION: Span = Span::secs(10 * 60);
+/// How long a dead link can appear to work. If one site has used its reserve, the master may have
+/// been suspended, and its links to the other sites may be dead too.
+const DEAD_LINK_DELAY: Span = Span::secs(15);

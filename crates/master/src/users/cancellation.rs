@@ -5,10 +5,12 @@ use std::collections::VecDeque;
 
 use muster_proto::limits::PLACEMENTS_PER_CALL_MAX;
 use muster_proto::outcome::{Outcome, OutcomeKind};
+use muster_proto::task::FailureLimit;
 use muster_proto::wire::Cancelled;
 use muster_proto::{LinkId, Lsn, TaskId, Time};
 use muster_sched::send_after;
 
+use super::spared_tasks::SparedTasks;
 use crate::attempts::checkpoints::cancelled_outcome;
 use crate::attempts::leases::Leases;
 use crate::attempts::live_tasks::{LiveTask, TaskStage};
@@ -25,6 +27,7 @@ pub(crate) struct Cancellations {
     queue: VecDeque<Cancellation>,
     /// Requests that wait for running tasks to exit.
     awaiting_exit: Vec<Cancellation>,
+    pub spared: SparedTasks,
 }
 
 /// A user's request to cancel tasks.
@@ -70,9 +73,19 @@ impl Cancellations {
         });
     }
 
+    /// Queues the cancellation of tasks whose command has exceeded `limit`.
+    pub fn push_for_limit(&mut self, limit: FailureLimit, ranges: Vec<(TaskId, TaskId)>) {
+        let running_tasks = if limit.keeps_running {
+            RunningTasks::Kept
+        } else {
+            RunningTasks::Stopped
+        };
+        self.push(None, ranges, running_tasks);
+    }
+
     /// Returns whether a cancellation caused by `--max-fails` is still in progress.
     pub fn is_enforcing_limit(&self) -> bool {
-        self.queue.iter().any(|request| request.link.is_none())
+        self.spared.awaits_sites() || self.queue.iter().any(|request| request.link.is_none())
     }
 
     /// Processes the next batch of the oldest request, if there is one. Returns the tasks that the
@@ -83,6 +96,11 @@ impl Cancellations {
         state: &DurableState,
         leases: &mut Leases,
     ) -> Option<Vec<TaskId>> {
+        let due = self.spared.take_due(now, state, leases);
+        for tasks in due.chunk_by(|(_, limit), (_, next_limit)| limit == next_limit) {
+            let (_, limit) = tasks[0];
+            self.push_for_limit(limit, tasks.iter().map(|&(task, _)| (task, task)).collect());
+        }
         let mut cancellation = self.queue.pop_front()?;
         let mut tasks = Vec::new();
         while let Some((first, last)) = cancellation.ranges.last().copied() {
@@ -101,6 +119,9 @@ impl Cancellations {
                 break;
             }
             cancellation.ranges.pop();
+        }
+        if cancellation.running_tasks != RunningTasks::Dropped {
+            self.spared.spare(now, state, leases, &mut tasks);
         }
         if cancellation.running_tasks == RunningTasks::Kept {
             // A waiting task is either queued (`Ready`), or was sent to a site where it waits for

@@ -7,7 +7,7 @@ use muster_proto::reason::NoteKind;
 use muster_proto::task::FailureLimit;
 use muster_proto::task_set::TaskSet;
 
-use super::cancellation::{Cancellations, RunningTasks};
+use super::cancellation::Cancellations;
 use crate::DurableState;
 
 /// The commands that have exceeded their limit. A `FailureLimit` contains the id of its command, so
@@ -59,15 +59,7 @@ impl FailureLimits {
                 Vec::from_iter(TaskSet::from_iter(tasks.map(|(task, _)| (task, task))).ranges());
             if let Some((_, last)) = ranges.last() {
                 exceeded.last_cancelled = Some(*last);
-                cancellations.push(
-                    None,
-                    ranges,
-                    if limit.keeps_running {
-                        RunningTasks::Kept
-                    } else {
-                        RunningTasks::Stopped
-                    },
-                );
+                cancellations.push_for_limit(*limit, ranges);
             }
         }
     }

@@ -7,8 +7,9 @@ use std::sync::Arc;
 
 use muster_master::ReservePolicy;
 use muster_proto::limits::FOREMAN_GRACE;
+use muster_proto::machine::FetchResult;
 use muster_proto::outcome::{AttemptEnd, Failure, Loss};
-use muster_proto::task::{TaskBody, Template};
+use muster_proto::task::{FailureLimit, TaskBody, Template};
 use muster_proto::wire::{
     Frame, Inventory, Offer, ReserveOffer, ReserveState, Submit, WithdrawReserves,
 };
@@ -234,6 +235,53 @@ fn suspending_the_master_does_not_use_up_a_sites_grace_period() {
     assert_eq!(harness.counts().leased, 1);
 }
 
+#[test]
+fn failure_limit_keeps_the_results_that_sites_computed_without_the_master() {
+    // A master whose host was suspended still believes that its link to south works.
+    for notices_lost_link in [true, false] {
+        let failure_limit = Some(FailureLimit {
+            command: 1,
+            tolerated: 0,
+            keeps_running: false,
+        });
+        let (mut harness, north, south) = two_sites_with(Template {
+            failure_limit,
+            ..template(0)
+        });
+        harness.disconnect(north.link);
+        if notices_lost_link {
+            harness.disconnect(south.link);
+        }
+
+        // North brings two successes, whose files 53 and 55 take long to download, and a failure.
+        let north_link = harness.connect(&peer(Role::Foreman, "north"));
+        harness.finish(north_link, first(3), &[53]);
+        harness.finish(north_link, first(5), &[55]);
+        let mut failure = ran(Err(Failure::Exit(1)), &[]);
+        Arc::make_mut(&mut failure).measured.wall = Span::secs(600);
+        harness.end(north_link, first(7), AttemptEnd::Ran(failure));
+        harness.receive(north_link, samples::offer(1));
+        harness.receive(north_link, samples::inventory(&[], true));
+        harness.advance(Span::secs(5));
+        // South brings another success, but never completes its inventory.
+        let south_link = harness.connect(&peer(Role::Foreman, "south"));
+        harness.succeed(south_link, first(4));
+        harness.advance(Span::secs(120));
+        harness.finish_fetch(north_link, 53, FetchResult::Stored);
+        harness.finish_fetch(north_link, 55, FetchResult::Absent);
+        harness.advance(Span::secs(120));
+
+        let outcomes = harness.outcomes();
+        let accepted = outcomes.iter().filter(|outcome| !outcome.is_cancelled());
+        assert_eq!(
+            Vec::from_iter(accepted.map(|outcome| outcome.task.0)),
+            [7, 4, 3]
+        );
+        assert_eq!(outcomes.len(), 10);
+        assert_eq!(harness.take_assigned(north_link), []);
+    }
+}
+
 /// A fake one-slot foreman that tracks its leases and its reserve from the master's frames.
 #[derive(Default)]
 struct Site {
@@ -318,6 +366,10 @@ impl Site {
 /// North runs task 1 and has 3, 5, 7 and 9 in its reserve. South runs task 2 and has 4, 6, 8 and
 /// 10.
 fn two_sites() -> (Harness, Site, Site) {
+    two_sites_with(template(0))
+}
+
+fn two_sites_with(template: Template) -> (Harness, Site, Site) {
     let mut harness = Harness::new();
     let [mut north, mut south] = ["north", "south"].map(|name| Site::new(&mut harness, name));
     let tasks = (1..=10).map(|file| TaskBody {
@@ -330,7 +382,7 @@ fn two_sites() -> (Harness, Site, Site) {
         Submit {
             session: 1,
             sequence: 1,
-            template: Arc::new(template(0)),
+            template: Arc::new(template),
             tasks: tasks.collect(),
             ..Submit::default()
         },

@@ -138,6 +138,7 @@ impl Attempts {
         {
             return;
         }
+        self.leases.reserves.last_result_at = Some(now);
         // An immediate failure may be the site's fault, so grant no lease and let the task run
         // again. For example, a site that lacks the program fails its whole reserve at once, and
         // may reconnect before the other sites.
