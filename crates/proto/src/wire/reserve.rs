@@ -191,7 +191,9 @@ impl fmt::Display for ReserveStatus {
             ReserveState::SwitchedOff => "the project's owner has switched reserves off",
             ReserveState::NotDurable => "a temporary master gives no reserves",
             ReserveState::Drained => "the site is drained",
-            ReserveState::NoWorkers => "the site has no workers and no running pool",
+            ReserveState::NoWorkers => {
+                "the site offers this project no workers and no running pool"
+            }
             ReserveState::NoSpace => "the inputs of the waiting tasks do not fit the site's cache",
             ReserveState::NoTasks => {
                 "the waiting tasks are in other reserves, cannot run there, or may not be in a reserve (in place, side effects, -j, --delay, a project's resource)"
