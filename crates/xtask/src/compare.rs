@@ -51,20 +51,18 @@ enum System {
     /// The same benchmark with tasks that start no process.
     MusterNull,
     WorkQueue,
-    WorkQueueForeman,
     HyperQueue,
     TaskVine,
 }
 
 impl System {
-    const ALL: [Self; 9] = [
+    const ALL: [Self; 8] = [
         Self::Bare,
         Self::MusterSubmit,
         Self::MusterRun,
         Self::Muster,
         Self::MusterNull,
         Self::WorkQueue,
-        Self::WorkQueueForeman,
         Self::HyperQueue,
         Self::TaskVine,
     ];
@@ -77,7 +75,7 @@ impl System {
             Self::Muster => "muster bench dispatch",
             Self::MusterNull => "Muster, no process",
             Self::WorkQueue => "Work Queue, direct",
-            Self::WorkQueueForeman => "Work Queue, one foreman",
+
             Self::HyperQueue => "HyperQueue, direct",
             Self::TaskVine => "TaskVine, direct",
         }
@@ -93,7 +91,7 @@ impl System {
             Self::MusterSubmit | Self::MusterRun | Self::Muster | Self::MusterNull => {
                 muster::prepare()
             }
-            Self::WorkQueue | Self::WorkQueueForeman => work_queue::prepare(),
+            Self::WorkQueue => work_queue::prepare(),
             Self::HyperQueue => hyperqueue::prepare(),
             Self::TaskVine => taskvine::prepare(),
         }
@@ -107,10 +105,7 @@ impl System {
             Self::MusterRun => muster::measure_run(workload, program),
             Self::Muster => muster::measure(workload, Some(program)),
             Self::MusterNull => muster::measure(workload, None),
-            Self::WorkQueue => work_queue::measure(workload, program, work_queue::Topology::Direct),
-            Self::WorkQueueForeman => {
-                work_queue::measure(workload, program, work_queue::Topology::Foreman)
-            }
+            Self::WorkQueue => work_queue::measure(workload, program),
             Self::HyperQueue => hyperqueue::measure(workload, program),
             Self::TaskVine => taskvine::measure(workload, program),
         }

@@ -40,7 +40,7 @@ pub fn format_table(workload: &Workload, entries: &[Entry]) -> String {
     }
     if entries
         .iter()
-        .any(|entry| matches!(entry.system, System::WorkQueue | System::WorkQueueForeman))
+        .any(|entry| entry.system == System::WorkQueue)
     {
         text.push_str(
             "\nWork Queue is driven by makeflow, whose rules each start a shell \

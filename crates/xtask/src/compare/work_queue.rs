@@ -21,15 +21,6 @@ use crate::clock::Stopwatch;
 /// when it does not use it.
 const PACKAGES: [&str; 2] = ["coop-computing-tools", "openmpi-bin"];
 
-/// How the worker connects to the manager, which is Work Queue's word for a master.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Topology {
-    /// Directly.
-    Direct,
-    /// Through one foreman.
-    Foreman,
-}
-
 /// Installs the packages if they are missing and this user is root.
 pub fn prepare() -> Result<()> {
     let is_installed = |tool: &str| {
@@ -62,7 +53,7 @@ pub fn prepare() -> Result<()> {
 
 /// Returns the throughput in tasks per second, timed from when the worker connects until `makeflow`
 /// has every result.
-pub fn measure(workload: &Workload, program: &Path, topology: Topology) -> Result<f64> {
+pub fn measure(workload: &Workload, program: &Path) -> Result<f64> {
     let folder = workload.scratch.join("work-queue");
     recreate_dir(&folder)?;
     fs::write(
@@ -81,13 +72,7 @@ pub fn measure(workload: &Workload, program: &Path, topology: Topology) -> Resul
     ];
     let namespace = NetworkNamespace::new()?;
     let mut manager = namespace.start(&folder, &makeflow)?;
-    let mut port = manager.wait_for_output("listening for workers on port ")?;
-    // Keep the foreman's handle until the end, because dropping it stops the process.
-    let mut foreman_process = None;
-    if topology == Topology::Foreman {
-        let (foreman, foreman_port) = start_foreman(&namespace, &folder, &port)?;
-        (foreman_process, port) = (Some(foreman), foreman_port);
-    }
+    let port = manager.wait_for_output("listening for workers on port ")?;
     let cores = workload.workers.to_string();
     let args = [
         "work_queue_worker",
@@ -104,7 +89,7 @@ pub fn measure(workload: &Workload, program: &Path, topology: Topology) -> Resul
     let stopwatch = Stopwatch::start();
     manager.finish().context("makeflow")?;
     let elapsed = stopwatch.elapsed();
-    drop((worker, foreman_process));
+    drop(worker);
     Ok(workload.tasks as f64 / elapsed.as_secs_f64())
 }
 
