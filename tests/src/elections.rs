@@ -76,12 +76,14 @@ fn without_a_quorum_a_command_gives_up_unless_its_token_names_the_master() {
     let (owner, replicas) = start_catalog(&hosts);
     let _master = owner.start_registered("p");
     let colleague = hosts.host("colleague");
+    // The master is already running, so the invitation token contains its address.
     owner.invite(&colleague, "--role submitter --name colleague");
 
     signal_majority(&replicas, Signal::STOP);
 
     let status = Running::start(owner.muster("status --project p"));
     assert!(colleague.status("p").is_some());
+    // The owner's command needs the catalog, and fails with "The catalog has no quorum".
     status.finish(SOON).ended_with(1).reported("MU0703");
 }
 

@@ -28,6 +28,7 @@ fn the_output_of_a_task_can_be_read_while_it_runs_and_afterwards() {
         logs("--file notes").stdout == "draft\n"
     });
     assert_eq!(logs("--stderr").ended_with(0).stdout, "");
+    // A path outside the task's directory is a usage error. A missing file is an ordinary failure.
     logs("--file ../out").ended_with(2);
     logs("--file none").ended_with(1);
     fs::write(&release_file, "").expect("a file can be made");
@@ -38,6 +39,7 @@ fn the_output_of_a_task_can_be_read_while_it_runs_and_afterwards() {
         fixture.run("wait 1 --project p", LONG).ended_with(0).stdout,
         "one\ntwo\n"
     );
+    // The output stays readable after `wait` has collected the result.
     assert_eq!(logs("").ended_with(0).stdout, "one\ntwo\n");
 }
 
@@ -45,7 +47,8 @@ fn the_output_of_a_task_can_be_read_while_it_runs_and_afterwards() {
 fn a_shell_opens_in_the_directory_of_a_running_and_of_a_failed_task() {
     let fixture = Fixture::new();
     // The first task creates `here`, and runs until a shell in its directory creates `end`. The
-    // second task fails, and `--keep-failed` keeps its directory.
+    // second task fails, and `--keep-failed` keeps its directory. Both tasks have the number 1,
+    // because each belongs to its own `muster run`.
     let text = "export MUSTER_STATE=$PWD/state
         $MUSTER run -q 'touch here; until test -e end; do sleep 0.02; done' &
         until $MUSTER shell 1 test -e here 2> /dev/null; do sleep 0.05; done

@@ -14,8 +14,8 @@ use crate::vector::{add, dot, scale};
 /// The heat bath.
 #[derive(Debug, Clone, Copy)]
 pub struct Bath {
-    /// The temperature in eps (the depth of one native contact), with Boltzmann's constant set to
-    /// 1.
+    /// The temperature as an energy (Boltzmann's constant is 1). The unit of energy is eps, the
+    /// binding energy of one contact in the folded protein.
     pub temperature: f64,
     /// The friction coefficient, per unit of time. Zero gives velocity Verlet, which conserves
     /// energy.
@@ -92,8 +92,8 @@ pub fn integrate(
 }
 
 /// The time step, in angstrom * sqrt(mass / eps). The fastest vibration, between neighbouring
-/// beads, has an angular frequency of at most sqrt(4 * 2 * 100) = 28. One step covers 0.57 radian,
-/// well below the stability limit of 2.
+/// beads, has an angular frequency of at most sqrt(4 * k) = 28, where k = 200 is the spring
+/// constant of a bond. One step covers 0.57 radian, well below the stability limit of 2.
 pub const TIME_STEP: f64 = 0.02;
 
 #[cfg(test)]

@@ -1,7 +1,11 @@
 //! The remote end of an ssh tunnel.
 //!
-//! In a site's tunnel, it accepts connections from the site's processes and forwards them through
-//! the session. In a user's tunnel, it is a relay that opens TCP connections on the user's behalf.
+//! A tunnel serves a site or a user that cannot reach the master or the catalog directly:
+//!
+//! - For a site, the remote end runs at that site. It accepts connections from the site's processes
+//!   and forwards them through the ssh session (`run_at_site`).
+//! - For a user, the remote end is a relay that opens TCP connections on the user's behalf
+//!   (`run_relay`).
 //!
 //! In both cases the remote end sends `Hello` and waits for [`Start`]. The local end sends `Start`
 //! only if the remote host's sshd allows forwarding. From then on, standard input and output carry
@@ -59,6 +63,7 @@ pub fn run_at_site(keys: &Path, repair: impl FnOnce() + Send) -> io::Result<()> 
 /// Runs the relay: connects each incoming stream to the address that it requests, until the session
 /// ends.
 pub fn run_relay() -> io::Result<()> {
+    // This listener only exists so that the local end can test whether sshd allows forwarding.
     let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let probe_port = listener.local_addr()?.port();
     spawn_thread(move || drop(listener.accept()));
@@ -68,6 +73,7 @@ pub fn run_relay() -> io::Result<()> {
         .block_on(pipes.accept_streams(|mut stream| async move {
             let address: SocketAddr = route::read_line(&mut stream).await?;
             let socket = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await??;
+            // An empty message confirms that the connection is open.
             route::write_line(&mut stream, &()).await?;
             splice(stream, socket).await
         }))

@@ -1,5 +1,8 @@
 //! Handles stragglers, attempts that take much longer than similar ones. A straggler is either
-//! aborted or given a speculative run: a second copy on another child, where the first result wins.
+//! aborted or given a speculative run: a second copy on another child, and the first result wins.
+//!
+//! The master may limit how many tasks run at once, or how often they start. A speculative run of
+//! a task with such a limit needs a permit from the master.
 
 use muster_proto::outcome::Loss;
 use muster_proto::wire::Speculate;
@@ -35,7 +38,6 @@ pub(crate) fn handle_stragglers(
             leases.sched.end_speculative_copy(speculative_run.key);
         }
     }
-    // These stragglers need the master's permission for a speculative run, so ask for it.
     for key in stragglers.permit_requests {
         if let Some((lease, link)) = leases
             .by_task
@@ -53,8 +55,8 @@ pub(crate) fn handle_stragglers(
     }
 }
 
-/// Relays a `Speculate` frame. From a child it asks for permission to start speculative runs, and
-/// is forwarded towards the master. From a parent it grants that permission.
+/// Relays a `Speculate` frame. From a child it requests permits, and is forwarded towards the
+/// master. From a parent it grants the permits.
 pub(crate) fn relay_speculation(
     leases: &mut SiteLeases,
     links: &mut SiteLinks,
@@ -80,8 +82,8 @@ pub(crate) fn relay_speculation(
     }
 }
 
-/// Starts a speculative run that the master has permitted. If `child_link` leads to a foreman,
-/// forwards the permit instead.
+/// Starts a speculative run that the master has permitted. `child_link` leads to the child that
+/// holds the attempt. If that child is a foreman, forwards the permit to it instead.
 fn use_permit(
     leases: &mut SiteLeases,
     links: &mut SiteLinks,

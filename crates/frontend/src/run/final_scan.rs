@@ -1,8 +1,10 @@
 //! Scans the directories that a run's tasks could write to, and records what has changed. The scan
 //! happens once, after the command has received its last result.
 //!
-//! A directory that all tasks name, as in `--outdir results`, grows with each task. Walking it after
-//! each task would take quadratic time. If the command is killed, the next resume does the scan.
+//! Scanning after each task would take quadratic time, because a directory that all tasks write to,
+//! as in `--outdir results`, grows with each task.
+//!
+//! If the command is killed before its scan, the next resume does the scan instead.
 
 use std::collections::HashMap;
 use std::fs::Metadata;
@@ -30,7 +32,7 @@ pub(super) struct FinalScan {
 /// What is known about the end of a run, or of one of its retries.
 #[derive(Clone, Copy)]
 pub(super) struct RunEnd {
-    /// The start time of the retry, or `None` for the original run.
+    /// Identifies a retry by the time at which it reread the inputs. `None` for the original run.
     pub read_at: Option<FileTime>,
     /// When the last recorded task ended, in milliseconds since 1970.
     pub ended_ms: u64,
@@ -95,8 +97,9 @@ impl FinalScan {
 
     /// Compares the directory with its snapshot from the start of the run.
     ///
-    /// Ignores modifications after the last task ended, because `muster wait` may run much later. A
-    /// resume reports those as changes since the run.
+    /// The scan may happen long after the last task ended, for example in `muster wait`. Changes
+    /// made in between are not the tasks' work, so they are ignored here. A resume reports them as
+    /// changes since the run.
     fn compare(
         &mut self,
         start: &RunStart,

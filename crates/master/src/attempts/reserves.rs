@@ -1,15 +1,16 @@
 //! Gives each site a *reserve*: waiting tasks that the site may start while the master is
-//! unreachable (guarantee F8). Each task in a reserve is an *entry*.
+//! unreachable (F8 in `docs/reference/guarantees.md`).
 //!
-//! This module tracks the sites. The journaled list of all entries, called *the table* here, is in
-//! `durable::reserves`. After a reconnect, a site sends an *inventory* of what it holds, and the
-//! master reconciles the table with that inventory.
+//! The master journals a table with one entry for each reserved task (`durable::reserves`). This
+//! module keeps the sites in step with that table. After a reconnect, a site sends an inventory of
+//! what it holds, and the master reconciles the table with the inventory.
+//!
+//! Correctness does not depend on the table. A result from a reserve is treated like any other
+//! result that arrives without a current lease, so a master that has forgotten an entry still
+//! records exactly one outcome.
 //!
 //! There are three submodules. `plan` decides which site should hold which task. `deal` records and
 //! sends the changes. `started` turns an entry into an ordinary attempt once its site has run it.
-//!
-//! Correctness does not depend on that table. A result from a reserve is treated like any other
-//! late result, so a master that has forgotten an entry still records exactly one outcome.
 
 mod deal;
 mod plan;
@@ -59,7 +60,8 @@ pub(crate) struct Reserves {
 #[derive(Debug, Default)]
 struct ReserveSite {
     connection: Option<(ChildId, LinkId)>,
-    /// When the link was lost. It is `None` once the reserve is reconciled with a new inventory.
+    /// When the site last disconnected or connected. A connected site still counts as absent until
+    /// its inventory is reconciled, which sets this to `None`.
     absent_since: Option<Time>,
     /// The reserve size and limits that the site requests.
     requested: Option<ReserveOffer>,
@@ -72,8 +74,8 @@ struct ReserveSite {
     pending_withdrawals: Vec<TaskId>,
     /// Whether the site has reported a lost attempt that the master has not confirmed yet.
     has_unconfirmed_loss: bool,
-    /// The number of failed tasks of each command that has `--max-fails`, as last sent to the site
-    /// over its current link. A `FailureLimit` contains the id of its command.
+    /// The number of failures counted against each `--max-fails` limit, as last sent to the site
+    /// over its current link.
     sent_failures: BTreeMap<FailureLimit, u64>,
     /// Whether the reserve is being withdrawn because the master is stopping. Its entries stay in
     /// the table until the site confirms the withdrawal, because the link may already be dead.
@@ -151,7 +153,7 @@ impl Reserves {
         self.forget_absent(state, |foreman, _| foreman.site == name);
     }
 
-    /// Stores the reserve size and limits that the foreman at `link` requests.
+    /// Stores the offer of the foreman at `link`, which says what reserve its site requests.
     pub fn set_offer(&mut self, link: LinkId, offer: Option<&ReserveOffer>) {
         if let Some((_, site)) = self.site_at(link) {
             site.requested = offer.cloned();
@@ -386,6 +388,7 @@ impl Reserves {
 
 /// How long reserves stay withdrawn if the command that stops the master is interrupted.
 const SUSPENSION: Span = Span::secs(10 * 60);
-/// How long a dead link can appear to work. If one site has used its reserve, the master may have
-/// been suspended, and its links to the other sites may be dead too.
+/// How long a dead link can appear to work. A result from a reserve shows that one site could not
+/// reach the master. The other sites may be cut off too, so the master expects results from their
+/// reserves for this long, even if their links look healthy.
 const DEAD_LINK_DELAY: Span = Span::secs(15);

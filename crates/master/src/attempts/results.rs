@@ -1,19 +1,21 @@
 //! Handles results from children (workers and foremen): decides whether to accept them, downloads
 //! their files, and creates outcomes.
 //!
-//! - A *run* is a reported result.
-//! - A run is *late* if its attempt no longer holds the task's lease.
-//! - A task's *predecessors* are the tasks that it depends on. A run's *basis* identifies which of
-//!   their results it used.
-//! - A run is *arriving* while it waits for its files, or for its predecessors' outcomes.
+//! A result that a child has reported is called a *run*. It becomes the task's outcome in these
+//! steps:
 //!
-//! An accepted run passes through these functions:
+//! 1. `judge_run` decides whether to accept the run. Even a *late* run, whose attempt no longer
+//!    holds the task's lease, may be accepted.
+//! 2. `take_run` starts to download the run's files. The run is then *arriving*.
+//! 3. `take_arrived` returns the run once it has nothing left to wait for. A run that never had to
+//!    wait skips this step.
+//! 4. `settle_run` acknowledges the run. If the task is retried or continues from a checkpoint,
+//!    there is no outcome yet.
+//! 5. Otherwise, `conclude` builds the outcome.
 //!
-//! ```text
-//!              counts             files written, predecessors ended           last attempt
-//! judge_run ──────────> take_run ──────────> (take_arrived) ──> settle_run ──────────────> conclude
-//!                                                                   └──> back to the queue
-//! ```
+//! A task may run before the master has the outcomes of its *predecessors*, the tasks that it
+//! depends on. The run then also waits for those outcomes. It carries a checksum of the
+//! predecessors' results that it used, its *basis*, which must match the accepted results.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -72,9 +74,9 @@ impl Leases {
     /// Decides whether to accept a run.
     pub fn judge_run(&mut self, now: Time, state: &DurableState, run: &ReportedRun) -> Verdict {
         let (attempt, task) = (run.attempt, run.task());
-        // A slow task may be running twice: under its lease, and as a speculative copy. End the
-        // other of the two first. If the copy has won, it then holds the lease and is not judged as
-        // late.
+        // A slow task may be running twice: under its lease, and as a speculative copy. End
+        // whichever has not reported this run. Do that first, so that a winning copy takes over the
+        // lease and is not judged as late.
         self.end_other_run(state, run);
         let is_late = !self.tasks.is_leased(attempt, run.child);
         judge(RunFacts {
@@ -122,8 +124,8 @@ impl Leases {
             self.note_predecessor_at(state, key.task, run.child);
         }
         let destination = unwritten_destinations(state, key.task, run_result).first();
-        let is_complete = files.is_empty() && !state.is_dependent(key.task);
-        let must_wait = !is_complete || destination.is_some();
+        let has_arrived = files.is_empty() && !state.is_dependent(key.task);
+        let must_wait = !has_arrived || destination.is_some();
         // A late run replaces the task's current attempt. Cancel that attempt here, unless the run
         // becomes the outcome immediately, in which case `conclude` cancels it.
         if !is_current && (is_interrupted || must_wait) {
@@ -133,7 +135,7 @@ impl Leases {
             return Some(run);
         }
         self.begin_arrival(now, state, run, files, out);
-        if let Some(first_destination) = destination.filter(|_| is_complete) {
+        if let Some(first_destination) = destination.filter(|_| has_arrived) {
             self.writes.add(key.task, first_destination);
         }
         None
@@ -179,7 +181,8 @@ impl Leases {
         }
     }
 
-    /// Cancels every other attempt at a task, because a result of `attempt` is arriving. Keeps the task's counters.
+    /// Cancels every other attempt at a task, because a result of `attempt` is arriving. Keeps the
+    /// task's counters.
     fn replace_attempt(&mut self, state: &DurableState, attempt: AttemptId) {
         let task = attempt.key.task;
         let task_state = self.tasks.get(task);
@@ -246,7 +249,8 @@ impl Leases {
         lacks_file
     }
 
-    /// See [`Arrivals::defer_stuck`](super::arrivals::Arrivals::defer_stuck).
+    /// If partly downloaded results fill the disk so that none can complete, defers all but one.
+    /// Returns the deferred results' files, which are to be deleted now and fetched again later.
     pub fn defer_stuck_results(&mut self) -> Vec<Digest> {
         self.arrivals.defer_stuck(&mut self.tasks, &self.children)
     }
@@ -384,8 +388,7 @@ impl Attempts {
         Some(begun_attempts.max(u32::from(failures) + 1))
     }
 
-    /// Requeues a failed task, either with more resources (a second try) or as an ordinary retry.
-    /// Returns whether it was requeued.
+    /// Requeues a failed task if it may run again. Returns whether it was requeued.
     fn requeue_failed(
         &mut self,
         now: Time,
@@ -405,8 +408,8 @@ impl Attempts {
         // possibly after later failures.
         let is_already_counted =
             progress.is_some_and(|progress| progress.last_failure >= Some(attempt_no));
-        // Prefer the reruns that do not use up one of the task's retries: after hitting a limit
-        // that the user has since changed, or with more resources.
+        // Prefer a "second try", which does not use up one of the task's retries. The task gets one
+        // if it hit a limit that the user has since changed, or if it can have more resources.
         let second_try = if leases.has_hit_old_limit(journal.state(), run) {
             keep_for_retry(journal, task, &run.ran, out);
             Some(TaskEvent::Retried(attempt_no))

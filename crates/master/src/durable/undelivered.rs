@@ -77,7 +77,7 @@ impl UndeliveredOutcomes {
             .insert(outcome.task, UndeliveredOutcome::Decoded(outcome));
     }
 
-    /// Adds an outcome in the compact form, for when it is not expected to be delivered soon.
+    /// Adds an outcome in encoded form. Use this if it is unlikely to be delivered soon.
     pub(crate) fn insert_encoded(&mut self, outcome: Outcome) {
         self.0
             .insert(outcome.task, UndeliveredOutcome::encode(outcome));
@@ -143,7 +143,7 @@ impl UndeliveredOutcome {
     }
 }
 
-/// Compares the decoded outcomes, because a compaction may change how an outcome is stored.
+/// Compares the decoded outcomes, so that the form in which they are stored does not matter.
 impl PartialEq for UndeliveredOutcome {
     fn eq(&self, other: &UndeliveredOutcome) -> bool {
         self.outcome() == other.outcome()

@@ -1,5 +1,5 @@
 //! Tests for tasks that fail immediately, possibly because of their host. A faulty host must not
-//! fail a task that another host could run (guarantee S2).
+//! fail a task that another host could run (S2 in `docs/reference/guarantees.md`).
 
 use std::sync::Arc;
 
@@ -38,6 +38,7 @@ fn tasks_move_away_from_a_host_where_they_fail_immediately() {
 fn tasks_that_cannot_start_wait_for_the_workers_of_another_sites_pool() {
     for (tasks, pool_capacity) in [(200, 2), (1, 2), (200, 0)] {
         let mut harness = Harness::new();
+        // The site `south` has no workers yet, but its pool can start `pool_capacity` workers.
         let south = harness.connect(&samples::peer(muster_proto::Role::Foreman, "south"));
         harness.list_held(south, &[]);
         harness.receive(
@@ -60,6 +61,7 @@ fn tasks_that_cannot_start_wait_for_the_workers_of_another_sites_pool() {
         assert_eq!(harness.outcomes().len(), 0);
         assert!(notes_of(&mut harness).contains("fails on bad"));
         harness.take_frames(south);
+        // The master answers the pool's next report with the tasks that wait for workers.
         harness.receive(
             south,
             PoolCapacity {
@@ -135,8 +137,8 @@ fn a_submit_that_fails_everywhere_ends_with_few_extra_runs_and_blames_no_host() 
 }
 
 /// Runs `tasks` tasks on one-core workers, and returns the number of runs per worker. Each entry of
-/// `hosts` gives a worker's host name and the result of every task there. Failures are immediate,
-/// and successes take five rounds.
+/// `hosts` gives a worker's host name and the result of every task there. Time advances in steps of
+/// `ROUND`. Failures are immediate, and successes take five rounds.
 fn run_all(
     harness: &mut Harness,
     tasks: usize,

@@ -72,28 +72,28 @@ fn duplicate_report_in_a_frame_is_accepted_once() {
 
 #[test]
 fn late_success_is_accepted_and_cancels_the_newer_attempt() {
-    let (mut harness, first, old_attempt) = Harness::with_attempt();
-    harness.disconnect(first);
+    let (mut harness, old_worker, old_attempt) = Harness::with_attempt();
+    harness.disconnect(old_worker);
     harness.advance(WORKER_GRACE);
-    let second = harness.add_worker("w2", 1);
-    let new_attempt = harness.take_assigned(second)[0];
+    let new_worker = harness.add_worker("w2", 1);
+    let new_attempt = harness.take_assigned(new_worker)[0];
     assert_eq!(
         (old_attempt.1, new_attempt.1),
         (attempt_no(1, 1), attempt_no(1, 2))
     );
 
-    let first = harness.connect(&peer(Role::Worker, "w1"));
-    harness.succeed(first, old_attempt);
+    let old_worker = harness.connect(&peer(Role::Worker, "w1"));
+    harness.succeed(old_worker, old_attempt);
     assert_eq!(harness.outcomes().len(), 1);
     assert_eq!(
-        cancelled(&harness.take_frames(second)),
+        cancelled(&harness.take_frames(new_worker)),
         [new_attempt],
         "the second attempt is not needed"
     );
-    harness.succeed(second, new_attempt);
+    harness.succeed(new_worker, new_attempt);
     assert_eq!(harness.outcomes().len(), 1, "each task has one outcome");
     assert_eq!(
-        acked(&harness.take_frames(second)),
+        acked(&harness.take_frames(new_worker)),
         [new_attempt],
         "the redundant result is acknowledged too"
     );
@@ -101,15 +101,15 @@ fn late_success_is_accepted_and_cancels_the_newer_attempt() {
 
 #[test]
 fn a_late_failure_does_not_end_a_task_that_runs_elsewhere() {
-    let (mut harness, first, old_attempt) = Harness::with_attempt();
-    harness.disconnect(first);
+    let (mut harness, old_worker, old_attempt) = Harness::with_attempt();
+    harness.disconnect(old_worker);
     harness.advance(WORKER_GRACE);
-    let second = harness.add_worker("w2", 1);
-    let new_attempt = harness.take_assigned(second)[0];
-    let first = harness.connect(&peer(Role::Worker, "w1"));
-    harness.fail(first, old_attempt);
+    let new_worker = harness.add_worker("w2", 1);
+    let new_attempt = harness.take_assigned(new_worker)[0];
+    let old_worker = harness.connect(&peer(Role::Worker, "w1"));
+    harness.fail(old_worker, old_attempt);
     assert_eq!(harness.outcomes().len(), 0);
-    harness.succeed(second, new_attempt);
+    harness.succeed(new_worker, new_attempt);
     assert!(harness.outcomes()[0].is_done());
 }
 
@@ -120,9 +120,12 @@ fn the_result_of_an_attempt_that_was_never_made_is_ignored() {
     let worker = harness.add_worker("w1", 1);
     harness.take_assigned(worker);
     for unknown_attempt in [
+        // A task that is still queued.
         (TaskId(2), attempt_no(1, 1)),
+        // A future attempt, and a future epoch.
         (T1, attempt_no(1, 2)),
         (T1, attempt_no(9, 1)),
+        // A task that does not exist.
         (TaskId(7), attempt_no(1, 1)),
     ] {
         harness.succeed(worker, unknown_attempt);
@@ -252,6 +255,8 @@ fn a_child_cannot_mark_the_lease_of_another_as_started() {
     let holder = harness.add_worker("w1", 12);
     let other = harness.add_worker("w2", 2);
     let attempts = harness.take_assigned(holder);
+    // Ten quick runs set the mean run time. An attempt is aborted at 150% of that mean, counted
+    // from its start, so an abort shows that the master has accepted the report of a start.
     let (unfinished, quick) = attempts.split_at(2);
     for attempt in quick {
         harness.succeed(holder, *attempt);
@@ -399,6 +404,7 @@ fn task_counts_as_staging_while_its_outputs_are_fetched() {
     harness.submit_tasks(template(0), 1);
     let worker = harness.add_worker("w1", 1);
     let attempt = harness.take_assigned(worker)[0];
+    // Returns the number of staging tasks in the whole project, and at its only site.
     let staging = |harness: &mut Harness| {
         let activity = harness.status().activity.expect("activity is tracked");
         (activity.phases.staging, activity.sites[0].load().staging)

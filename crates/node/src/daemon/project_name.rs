@@ -83,7 +83,8 @@ pub(super) async fn look_up(
 }
 
 impl NameLookup {
-    /// Claims the name for this master if the catalog already has an entry for it.
+    /// Claims the catalog's existing entry for this master. Does nothing if the lookup found no
+    /// entry, because the master's registration creates one afterwards.
     ///
     /// # Errors
     /// Fails if another project uses the name.

@@ -4,15 +4,15 @@
 //! [`Driver::run`] repeats one turn (`docs/decisions/0001-turns-and-ticks.md`):
 //!
 //! 1. `wait` sleeps until there is an input, or the machine's deadline has come.
-//! 2. `handle_wake` and `handle_arrived_inputs` pass that input, and any others that have arrived, to the
-//!    machine.
+//! 2. `handle_wake` and `handle_arrived_inputs` pass that input, and any others that have arrived,
+//!    to the machine.
 //! 3. `tick` lets the machine assign tasks and send the messages that it has queued.
 //! 4. `flush` writes one batch to the journal, wakes each link once, and starts transfers.
 //!
 //! `perform` starts each output without waiting for it. An output may have a gate: a journal record
 //! that must be durable first. For example, a submission is acknowledged only once its record is on
-//! disk. Such frames and file deletions (`Forget`) wait in [`PendingEffects`], and `apply_durable`
-//! performs them in a later turn.
+//! disk. Two outputs can have a gate: `Send`, and `Forget`, which deletes a stored file. They wait
+//! in [`PendingEffects`] until `apply_durable` performs them in a later turn.
 
 mod maintenance;
 mod shutdown;
@@ -53,8 +53,10 @@ use super::store_tasks::{self, SpaceNote};
 use super::submit_guard::SubmitGuard;
 use super::{DriverConfig, DriverError, JournalLost, LocalEffects, Observer, status};
 
-/// A state machine `M` with its links, journal and store. `L` is its role-specific input, `E` its
-/// journal record, `C` its role-specific effect, and `H` performs those effects.
+/// A state machine `M` with its links, journal and file store.
+///
+/// `E` is the machine's journal record. `L` and `C` are its "local" inputs and effects, which are
+/// specific to its role. `H` performs the local effects.
 pub(super) struct Driver<M, L, E, C, H> {
     machine: M,
     addresses: super::AddressBook,
@@ -121,7 +123,7 @@ enum WakeReason<L> {
     Journal,
     Feed,
     Timer,
-    StoreHasRoom,
+    StoreQueueHasSpace,
     Store,
     Shutdown,
 }
@@ -210,7 +212,8 @@ where
         while !self.is_finished() {
             let reason = self.wait().await?;
             self.handle_wake(reason);
-            // Check this before the tick, because a replaced master must not assign more tasks.
+            // Check this before the tick, because a master must not assign tasks once another
+            // master has taken over.
             if let Some(error) = self.reason_to_stop() {
                 self.shut_down().await;
                 return Err(error);
@@ -281,7 +284,9 @@ where
             }
             Some(event) = self.inputs.events.recv() => WakeReason::Link(event),
             Some(local) = self.inputs.local.recv() => WakeReason::Local(local),
-            () = self.store.wait_for_queue_space(), if has_deletions => WakeReason::StoreHasRoom,
+            () = self.store.wait_for_queue_space(), if has_deletions => {
+                WakeReason::StoreQueueHasSpace
+            }
             () = self.store.wait_for_event() => WakeReason::Store,
             () = &mut self.shutdown.signal, if is_running => WakeReason::Shutdown,
             () = sleep(sleep_time) => WakeReason::Timer,
@@ -315,7 +320,7 @@ where
                 self.redirect_users();
                 self.apply_durable();
             }
-            WakeReason::Timer | WakeReason::StoreHasRoom => {}
+            WakeReason::Timer | WakeReason::StoreQueueHasSpace => {}
             WakeReason::Store => {
                 for event in self.store.take_reported() {
                     if let StoreEvent::Measured(space) = event {
@@ -702,7 +707,7 @@ where
         self.remove_link(link);
     }
 
-    /// Ends a turn: one batch for the journal, one wake-up for each link, new transfers, and removals from the store.
+    /// Ends a turn: flushes the journal and the links, and starts queued transfers and deletions.
     fn flush(&mut self) -> Result<(), JournalLost> {
         if let Some(journal) = &mut self.journal {
             journal.flush()?;

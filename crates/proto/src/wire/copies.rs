@@ -9,8 +9,9 @@
 //!
 //! * `Mirror`: [`Signal`]s from the primary and [`Progress`] from the standby. On a second stream
 //!   the standby lists the digests that it has, and the primary sends [`CopyItem`]s.
-//! * `Backup`: [`CopyItem`]s, which are also the format of the file.
-//! * `Identify`: the foreman sends one byte if it already serves a successor of this master.
+//! * `Backup`: [`CopyItem`]s, which are also the format of the backup file.
+//! * `Identify`: the dialer is a foreman. If it already serves a master that has replaced this
+//!   one, it sends one byte, which fences this master.
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -93,7 +94,8 @@ pub struct MirrorPosition {
 pub enum Reply {
     /// The request is refused.
     Refused(CopyRefusal),
-    /// The backup follows, or the standby has taken over.
+    /// The request has succeeded. After `Backup`, the backup follows. After `HandOver`, the standby
+    /// has taken over.
     Accepted,
     /// The mirror follows.
     Mirror(MirrorStart),
@@ -206,7 +208,8 @@ pub enum CopyItem {
     FilePart,
     /// Deletes a file from the store.
     Forget(Digest),
-    /// The parts up to [`CopyItem::LogEnd`] or [`CopyItem::SnapshotEnd`] replace the event log.
+    /// Begins a new event log, which replaces the old one. Its parts follow, up to
+    /// [`CopyItem::LogEnd`] or [`CopyItem::SnapshotEnd`].
     LogStart,
     /// The payload is the next lines of the event log.
     LogPart,

@@ -37,9 +37,9 @@ pub struct Updated {
     pub followers: Vec<(TaskId, TaskId)>,
 }
 
-/// Tells a worker or foreman that attempts have outdated options. It returns the attempts that have
-/// not started, and lets running attempts continue. If one of these is lost later, the site must
-/// leave the retry to the master, which has the new options.
+/// Tells a worker or foreman that attempts have outdated options. The receiver gives back the
+/// attempts that have not started, and lets running attempts continue. If a running attempt is lost
+/// later, the site must leave the retry to the master, which has the new options.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Revise {
     /// The master that owns the tasks.

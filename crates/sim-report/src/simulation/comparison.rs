@@ -55,7 +55,7 @@ impl Comparison {
 
     /// Returns one line of JSON with the schema `muster.sim.compare/1`.
     ///
-    /// The key `metric_rows` lists the metrics. Each has every side's mean, half the width of its 95 %
+    /// The key `figures` lists the metrics. Each has every side's mean, half the width of its 95 %
     /// confidence interval, and its ratio to the first side. Missing values are null. The key `set`
     /// holds a side's `--set` overrides.
     pub fn json(&self) -> String {

@@ -179,7 +179,7 @@ pub(super) struct HandshakeContext {
 pub(super) enum HandshakeOutcome {
     /// A link to an admitted peer.
     Link(Link),
-    /// A connection for a certificate request.
+    /// A connection from a peer that applies for a certificate.
     Applicant(Connection),
 }
 
@@ -202,6 +202,7 @@ async fn accept_all(context: Arc<HandshakeContext>, endpoint: Endpoint) {
             let Some(incoming) = incoming else { return };
             arrivals.push(clock.now(), incoming);
         }
+        // Serve the newest arrival first, because peers that have waited long may have given up.
         let newest = arrivals.pop();
         arrivals
             .remove_stale(clock.now())
@@ -261,13 +262,12 @@ impl HandshakeContext {
                 connection.set_max_concurrent_bi_streams(limits.bidirectional);
                 connection.set_max_concurrent_uni_streams(limits.unidirectional);
                 let link = Link::new(connection, admitted, carrier, thread, None);
-                // Record the address from which each host or person that has joined the federation
-                // last connected. A host is recognised by its host key, and a person by the site
-                // name `PEOPLE`.
+                // Record where each member of the federation last connected from. A member is a
+                // joined host, which has a host key, or a person, whose site name is `PEOPLE`. The
+                // owner's commands are not recorded, because each command has a new key.
                 //
-                // Commands of the federation's owner are not recorded, because each command has a
-                // new key. Workers are not recorded, because they run elsewhere than the host whose
-                // key they carry.
+                // Skip workers. A worker carries the key of the host that requested its
+                // certificate, but connects from another host.
                 let is_member = link.host_key().is_some() || link.peer().site == PEOPLE;
                 if let Some(key) = link
                     .member_key()

@@ -56,9 +56,11 @@ impl Sources {
     /// Returns the host key that this process's certificate must contain. A certificate records the
     /// key of the joined host that requested it.
     ///
-    /// The result is `Some(Some(key))` on a joined host, and `Some(None)` on the authority's host,
-    /// whose certificates contain no host key. It is `None` if the process knows neither kind of
-    /// host.
+    /// The result is:
+    ///
+    /// - `Some(Some(key))` on a joined host;
+    /// - `Some(None)` on the authority's host, whose certificates contain no host key;
+    /// - `None` anywhere else, where the process does not know which key to expect.
     pub fn host_key(&self) -> Option<Option<Digest>> {
         let joined = self.host.as_ref().map(|(_, key)| Some(*key));
         joined.or(self.authority.as_ref().map(|_| None))
@@ -77,8 +79,8 @@ impl Credentials {
         self.with_sources(|sources| sources.authority.is_some())
     }
 
-    /// Lets a listener with these credentials redeem worker tokens for the pools in the directory
-    /// `pools`.
+    /// Lets a listener with these credentials redeem the one-time tokens with which new workers
+    /// request their certificates. `pools` is the directory of the pools that start those workers.
     pub fn redeem_tokens_of(&self, pools: PathBuf) {
         self.with_sources(|sources| sources.pools = Some(pools));
     }

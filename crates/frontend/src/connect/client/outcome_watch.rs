@@ -35,7 +35,8 @@ pub struct OutcomeWatch<'a> {
     needs_resubscribe: bool,
     /// Whether the stream is known to contain no frames from an earlier subscription.
     is_stream_fresh: bool,
-    /// Outcomes that arrived before the reply to their submit.
+    /// Outcomes of tasks that the caller has not added yet. An outcome can arrive before the reply
+    /// to its submit.
     early_outcomes: Vec<Outcome>,
     is_taken_check_due: bool,
     check_timer: Interval,
@@ -45,8 +46,9 @@ pub struct OutcomeWatch<'a> {
 #[derive(Debug, Default)]
 pub struct WatchedOutcomes {
     pub outcomes: Vec<Outcome>,
-    /// Tasks whose outcomes will never arrive, because another command has collected them or they
-    /// are batch jobs.
+    /// Tasks whose outcomes will never arrive, because they are already marked as delivered. Either
+    /// another command has collected them, or they were submitted as batch jobs, whose outcomes the
+    /// master marks itself because no user waits for them.
     pub taken: TaskSet,
 }
 
@@ -86,7 +88,8 @@ impl<'a> OutcomeWatch<'a> {
     }
 
     /// Renews the subscription on the next wait. Call this if received outcomes will not be marked
-    /// as delivered, so that they do not block later outcomes.
+    /// as delivered. The master sends only a limited number of unmarked outcomes, so they would
+    /// otherwise block later outcomes.
     pub fn leave_undelivered(&mut self) {
         self.needs_resubscribe = true;
     }
@@ -160,8 +163,8 @@ impl<'a> OutcomeWatch<'a> {
         };
         let mut arrivals = self.accept(frame.outcomes);
         // `frame.open` counts the outcomes that the master has yet to send. If it is 0, the tasks
-        // left in `subscribed` must have been taken. But a frame of an earlier subscription counts
-        // different tasks, so ask the master if this may be such a frame.
+        // left in `subscribed` must have been taken. Trust the count only on a fresh stream,
+        // because a frame of an earlier subscription counts other tasks. Otherwise ask the master.
         if is_shared && frame.open == 0 && !self.subscribed.is_empty() {
             if self.is_stream_fresh {
                 arrivals.taken = self.remove_taken(&TaskSet::default());
@@ -209,6 +212,7 @@ impl<'a> OutcomeWatch<'a> {
 
     /// Asks the master which of the subscribed tasks are taken.
     async fn find_taken(&mut self) -> Result<WatchedOutcomes, ClientError> {
+        // A master that is too old to store submits cannot answer this query either.
         if !self.client.stores_submits() {
             self.flush_and_resubscribe().await?;
             return Ok(WatchedOutcomes::default());

@@ -28,14 +28,14 @@ impl RunArgs {
         let jobs = self.tasks.jobs.or(self.tasks.array_limit());
         let jobs = jobs.map(|jobs| jobs.min(LOCAL_JOBS_MAX));
         if self.lets_running_tasks_end() {
-            // For `--halt soon`, limit the running tasks, so that workers hold no prefetched tasks
-            // that would start after the halt.
+            // With `--halt soon`, running tasks may finish after the halt, but no task may start.
+            // A limit on running tasks keeps workers from prefetching tasks that they would start.
             ensemble.limit_running(self.tasks.jobs.unwrap_or(plan.workers));
         }
         if ensemble.has_row_requests() {
-            // The tasks differ in size, for example because of `--cores {n}`, so enforce `--jobs`
-            // explicitly. Otherwise, several small tasks would run on the cores meant for one large
-            // task.
+            // Each row of values, and so each task, has its own resource request, as with
+            // `--cores {n}`. Enforce `--jobs` explicitly, because otherwise several small tasks
+            // would run on the cores meant for one large task.
             jobs.into_iter()
                 .for_each(|limit| ensemble.limit_running(limit));
             share_limits(ensemble)?;
