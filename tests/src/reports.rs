@@ -69,6 +69,7 @@ fn killed_masters_history_is_found_in_a_custom_state_dir() {
     let events = fixture.run("events p", SOON).ended_with(0).stdout;
     assert!(events.contains("slots_changed"), "{events}");
     let report = fixture.run("report p", SOON).ended_with(0).stdout;
+    // `= assigned` labels the total in the report's table of attempts.
     assert!(report.contains("= assigned"), "{report}");
 }
 
@@ -114,8 +115,8 @@ fn a_run_leaves_a_report_whose_attempts_add_up() {
     );
     assert_eq!(fixture.read("done"), "1\n");
     let report = fixture.run("report last", SOON).ended_with(0).stdout;
-    // Each pair is a row's label and its number of attempts. Task 3 fails twice, so the four tasks
-    // make five attempts in total (`= assigned`).
+    // Each pair is a row's label and its number of attempts. Task 3 is retried once, so the four
+    // tasks make five attempts in total (`= assigned`). Only its last attempt counts as `failed`.
     for row in [["results", "3"], ["failed", "1"], ["= assigned", "5"]] {
         let found = report.lines().any(|line| {
             line.contains(row[0]) && line.split_whitespace().any(|cell| cell == row[1])
@@ -164,6 +165,7 @@ fn on_done_task_runs_after_the_other_tasks() {
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     run_to_end(fixture.muster(&args), SOON).ended_with(0);
     until_true("the --on-done command has run", LONG, || done.exists());
+    // The wait fails because one of the two tasks ran `exit 1`.
     fixture.run("wait last --project p", LONG).ended_with(1);
 }
 
@@ -181,6 +183,7 @@ fn usage_reports_tasks_by_person_and_program() {
         "usage --by site,person,project,program --csv {}",
         dir.display()
     );
+    // The row has the four `--by` columns (the program is `true`), then 5 tasks and 0 failures.
     until_true("the log is written", SOON, || {
         let stdout = fixture.run(line.as_str(), SOON).ended_with(0).stdout;
         stdout
@@ -221,6 +224,7 @@ fn events_follow_survives_log_rotation() {
     until_true("muster events prints the log", SOON, || {
         fixture.read("seen") == "1\n2\n"
     });
+    // The new log repeats line 2 of the old log.
     fixture.write("new", "2\n3\n");
     fs::rename(fixture.path("work/new"), fixture.path("work/log")).expect("the log is replaced");
     until_true("each line is printed once", SOON, || {

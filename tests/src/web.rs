@@ -19,7 +19,7 @@ pub enum Reply {
     Missing,
 }
 
-/// A server that answers each request with the next `Page` of a fixed list.
+/// A server that answers each request with the next `Reply` of a fixed list.
 pub struct WebServer {
     address: String,
     /// The start offset of each request so far.
@@ -53,7 +53,7 @@ impl WebServer {
         format!("http://{}/data?key=1", self.address)
     }
 
-    /// Returns the start offset of each request so far.
+    /// Returns the start offset that each request so far has asked for.
     pub fn asked(&self) -> Vec<usize> {
         self.request_offsets
             .lock()
@@ -96,8 +96,8 @@ fn answer(mut stream: TcpStream, reply: &Reply, log: &Mutex<Vec<usize>>) {
     // Ignore write errors, because the client may close the connection early.
     let sent = stream.write_all(head.as_bytes());
     let sent = sent.and_then(|()| stream.write_all(&contents[start_offset..end]));
-    if let (Ok(()), Reply::Paused(.., gate)) = (sent, reply) {
-        gate.wait();
+    if let (Ok(()), Reply::Paused(.., barrier)) = (sent, reply) {
+        barrier.wait();
         stream.write_all(&contents[end..]).ok();
     }
 }

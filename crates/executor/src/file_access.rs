@@ -2,8 +2,9 @@
 //! The restriction applies from the task's first instruction. It also applies to files that the
 //! supervisor (the process that starts the task) opens on the task's behalf.
 //!
-//! Normally a task may access everything except the hidden paths. A confined task
-//! (`Protection::Confined`) may access only an allowlist.
+//! Normally, key files and state directories are hidden by a mount namespace or by Landlock, and a
+//! task may access everything else. A confined task (`Protection::Confined`) may access only an
+//! allowlist.
 
 mod landlock_rules;
 mod mounts;
@@ -78,11 +79,11 @@ impl Restriction {
             .flatten()
             .flatten();
         // Hide a link's target if it is a file, or a directory that contains credentials.
-        let link_targets = links.map(|link| link.path()).filter(|dir| {
-            dir.is_file()
+        let link_targets = links.map(|link| link.path()).filter(|target| {
+            target.is_file()
                 || ["identity.pem", "authority.key", "rclone.conf"]
                     .iter()
-                    .any(|name| dir.join(name).exists())
+                    .any(|name| target.join(name).exists())
         });
         let hidden = rules.hidden.iter().map(PathBuf::from).chain(link_targets);
         let mut hidden: Vec<PathBuf> = hidden.filter_map(|path| path.canonicalize().ok()).collect();
@@ -131,7 +132,7 @@ impl Restriction {
 
     /// Returns whether the process may inherit a file that the supervisor has opened.
     pub fn allows_file(&self, file: BorrowedFd<'_>, access: Access) -> bool {
-        // Allow pipes and sockets, whose descriptors resolve to names such as `pipe:[7]`. Refuse
+        // Allow pipes and sockets, which show up as relative paths such as `pipe:[7]`. Refuse
         // all files in `/proc`. Check any other file against the rules.
         path_of(file).is_ok_and(|path| {
             path.is_relative() || !path.starts_with("/proc") && self.allows(&path, access)
@@ -155,7 +156,8 @@ impl Restriction {
             Protection::Namespace => mounts::hide(&self.hidden, &self.always_allowed)?,
             Protection::Landlock | Protection::Confined => landlock_rules::restrict(self)?,
         }
-        // Enter the directory again, because `..` from the old one would bypass the new mounts.
+        // Enter the directory last. From a directory that was entered earlier, `..` would bypass
+        // the mounts that cover the hidden paths.
         std::env::set_current_dir(&self.working_dir)
     }
 }

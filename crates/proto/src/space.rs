@@ -51,8 +51,8 @@ pub struct DiskStalls {
     /// All stalled disks, even those that do not block tasks, such as a home directory that holds
     /// only the process's keys.
     pub disks: Vec<StalledDisk>,
-    /// Whether the process must not start tasks, because its store has stalled or its journal is
-    /// behind.
+    /// Whether the process must hold back new tasks, because its store has stalled or its journal
+    /// writes are falling behind.
     pub holds_work: bool,
 }
 

@@ -1,8 +1,13 @@
-//! The force field of a coarse-grained protein model with one bead per residue. Its terms are
-//! derived from the native (folded) structure. Energies are in eps, the depth of one native
-//! contact.
+//! The force field of a simplified protein: a chain with one bead per amino acid, placed at its
+//! C-alpha atom. The forces pull the chain towards its native (folded) structure.
 //!
-//! The model is that of Clementi, Nymeyer and Onuchic, J. Mol. Biol. 298:937 (2000), equation 1, with its constants:
+//! Bonds, angles and dihedrals act on two, three and four consecutive beads. Two beads that are
+//! further apart along the chain form a *contact* if they are close in the native structure, and
+//! then attract each other. Otherwise they are *strangers*, and only repel each other.
+//!
+//! The formula and constants are from Clementi, Nymeyer and Onuchic, J. Mol. Biol. 298:937 (2000),
+//! equation 1. Here r is a distance, t an angle and p a dihedral angle, with native values r0, t0
+//! and p0. The units are A (angstrom) and eps (the energy that breaks one contact).
 //!
 //! ```text
 //! E = sum bonds     K_r (r - r0)^2                       K_r = 100 eps / A^2
@@ -12,10 +17,8 @@
 //!   + sum strangers eps (4 A / r)^12                     every other pair
 //! ```
 //!
-//! Bonds, angles and dihedrals run along the chain and have their minima at the native values.
-//! Contacts and non-native pairs ("strangers") are more than three residues apart. The paper
-//! derives contacts from all heavy atoms. Only C-alpha atoms are available here, so a native
-//! contact is a pair closer than [`CONTACT_DISTANCE_MAX`].
+//! The paper derives contacts from all heavy atoms. Only C-alpha atoms are available here, so a
+//! contact is a pair whose native distance is below [`CONTACT_DISTANCE_MAX`].
 
 mod bonded;
 mod pairs;

@@ -142,8 +142,8 @@ impl Daemon {
                     && !is_certified_by_site(&self.state_dir)
             }
         };
-        // The account's own master cannot use a separate directory, because commands look for that
-        // master only in the default directory.
+        // A hosted site's standby master may occupy the default directory. The account's own master
+        // cannot then switch to a separate directory, because commands would not look for it there.
         if is_taken && site.is_none() && self.role == "master" {
             return Err(ClusterError::StandbyOfSite(self.name).into());
         }
@@ -355,7 +355,8 @@ impl Daemon {
 /// Returns whether the daemon certificate in `state_dir` was requested with the keys of the
 /// currently selected site.
 fn is_certified_by_site(state_dir: &Path) -> bool {
-    // A certificate's first key is its holder's, and its last key is the requester's.
+    // A certificate lists its own key first, and then the key that requested it. So compare the
+    // daemon's last key with the first key of each of the site's certificates.
     let requester_key = Credentials::load(state_dir)
         .ok()
         .flatten()

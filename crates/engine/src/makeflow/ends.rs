@@ -1,8 +1,12 @@
 //! Handles the end of a Makeflow rule's job: logs a success, or retries or fails the rule.
 //!
-//! A job can also be skipped, which does not count as a failure. With `Skipped::Delivered`, its
-//! rule is started again. With `Skipped::Dependency`, its rule waits, if necessary until the next
-//! pass over the workflow.
+//! A job can also end without a result through no fault of its rule, for example because a site
+//! lost one of its inputs. Such a job counts as skipped, not as failed. In this file, the `Skipped`
+//! variants are chosen for their effect:
+//!
+//! - `Delivered` starts the rule again at once if its inputs are ready.
+//! - `Dependency` makes the rule wait, if necessary until the engine makes another pass over the
+//!   whole workflow to recreate missing files.
 
 use std::fs;
 
@@ -78,12 +82,12 @@ impl Engine<'_> {
         let files = rule.inputs.iter().chain(&rule.outputs);
         let files = files.map(|file| self.makeflow.name(file)).collect();
         let pattern = FailurePattern::new(cause, &end.stderr, &files);
-        let tries = &mut self.failure_counts[number as usize];
-        // If the user named a project, its master runs as a separate process and has already done
-        // the retries.
-        let is_retried = *tries < self.options.retries && self.options.place.project().is_none();
+        let retries_used = &mut self.failure_counts[number as usize];
+        // If rules are submitted to a project, the project's master has already done the retries.
+        let is_retried =
+            *retries_used < self.options.retries && self.options.place.project().is_none();
         let is_reported = if is_retried {
-            *tries += 1;
+            *retries_used += 1;
             self.failures.add_retry(pattern, number)
         } else {
             self.failures.add(pattern, number, cause)
@@ -126,6 +130,7 @@ impl Engine<'_> {
         }
     }
 
+    /// Logs the new state of a rule whose job did not succeed.
     fn log_change(&mut self, number: u32, state: RuleState) -> Result<(), CommandError> {
         self.close_outputs(number, false)?;
         Ok(self.log.add(number, state, 0, self.counts(), "")?)
@@ -170,7 +175,7 @@ impl Engine<'_> {
         end: &JobEnd,
     ) -> Result<(), CommandError> {
         let rule = &self.makeflow.rules[number as usize];
-        let unneeded = self.schedule.succeed(self.makeflow, self.graph, number);
+        let unneeded_files = self.schedule.succeed(self.makeflow, self.graph, number);
         if self.failure_counts[number as usize] > 0 {
             remove(&failed_directory(number as usize))?;
         }
@@ -181,8 +186,8 @@ impl Engine<'_> {
             directories: running.directories,
             outputs: stamp_of_outputs(self.makeflow, rule, &self.outputs.owned, &mut self.files),
             // The rule counts as outdated if an input directory changes after `read_us`. A rule
-            // that runs in the user's directory may itself write into an input directory, so use
-            // its end time.
+            // that runs in the user's directory may write into an input directory. Use its end
+            // time, so that its own writes do not make it outdated.
             read_us: if self.is_local(number) || running.is_in_place {
                 now_us()
             } else {
@@ -194,7 +199,7 @@ impl Engine<'_> {
         if !self.is_local(number) {
             lines += &muster_workflow::makeflow::log::run_time_line(number, end.wall.0);
         }
-        for file in unneeded {
+        for file in unneeded_files {
             let name = self.makeflow.files.name(file);
             if !self.outputs.has_unowned_files(name) {
                 remove(&local_path(name))?;

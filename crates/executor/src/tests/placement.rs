@@ -35,6 +35,7 @@ fn inputs_keep_paths_permissions_and_times() {
         input_with_attributes(&world, b"a\nb", "break\n"),
         input_with_attributes(&world, b"d/large", &large),
     ];
+    // The second run must not see the line that the first run appended to `d/large`.
     for _ in 0..2 {
         let finished = supervisor.run(&run);
         // Expect the four small inputs, then the mode, mtime and size of `d/large`, its appended
@@ -45,6 +46,7 @@ fn inputs_keep_paths_permissions_and_times() {
         assert_eq!(stdout, expected, "{}", text(&finished.stderr));
         assert_eq!(finished.reason, ExitReason::Exited(0));
     }
+    // The next task has no inputs, and starts at the top of an empty sandbox.
     assert_eq!(
         text(&supervisor.sh("pwd; ls -A").stdout),
         format!("{}\n", world.sandbox(0).display())
@@ -100,8 +102,11 @@ fn internal_symlinks_are_returned_as_contents_or_as_links() {
     let mut supervisor = world.supervisor(0);
     let script = "echo 42 > run3; ln -s run3 result; mkdir empty; python3 -c '\
         import socket; socket.socket(socket.AF_UNIX).bind(\"s\")' || mkfifo s";
+    // A link that is declared by name is returned as the contents of its target.
     let finished = supervisor.run(&with_outputs(sh(script), &["result"]));
     assert_eq!(world.contents(finished.outputs[0].file.digest), b"42\n");
+    // With `*`, the link stays a link, and is returned in an archive along with the empty
+    // directory. The socket `s` cannot be returned.
     supervisor.start(&with_outputs(sh(script), &["*"]));
     let Some(FromSupervisor::Finished(finished)) = supervisor.receive() else {
         panic!("no result");
@@ -310,6 +315,7 @@ fn large_input_is_copied_on_write() {
         &["*"],
     );
     run.inputs = vec![input("data/large")];
+    // The second run must get the original input again.
     for _ in 0..2 {
         let finished = supervisor.run(&run);
         let stdout = text(&finished.stdout);

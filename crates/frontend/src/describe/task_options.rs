@@ -261,7 +261,7 @@ impl TaskOptions {
             speculation: self.speculate_percent.is_some(),
             keep_failed: self.keep_failed,
             // Writing to site storage counts as a side effect. Dependent tasks may read that
-            // storage, so they must wait for the outcome.
+            // storage, so they must not be leased before this task has its outcome.
             side_effects: self.side_effects || !self.output_to.is_empty(),
             excluded: self.exclude.clone(),
             excluded_paths: self
@@ -347,6 +347,8 @@ impl TaskOptions {
             priority: self.priority,
             retries: self.retries,
             wall_max: self.time_limit,
+            // Both options set the threshold for a slow attempt. `Template::speculation` decides
+            // whether that attempt is aborted or gets a second copy.
             fast_abort_percent: self.fast_abort_percent.or(self.speculate_percent),
             algorithm: self.algorithm.unwrap_or(default_algorithm),
             preferred: self.prefer.clone(),
@@ -363,10 +365,10 @@ fn relative_pattern(pattern: &str) -> String {
         .map_or_else(|| pattern.to_owned(), |rest| format!("./{rest}"))
 }
 
-/// Returns the part of a template from which task digests and deduplication keys are computed.
+/// Resets the settings that are ignored when deciding whether two tasks are the same. Task digests
+/// and deduplication keys are computed from the result.
 ///
-/// `prefers_bash` is omitted, so that tasks submitted by an earlier release are still recognised.
-/// The excluded hosts, the failure limit and `time_need` are omitted too.
+/// `prefers_bash` is ignored so that tasks still match those from releases without that field.
 pub fn identity_of(template: &Template) -> Template {
     Template {
         prefers_bash: false,

@@ -49,6 +49,7 @@ impl TaskInputs {
         mut task_inputs: Vec<NewInput>,
         excluded: &ExcludedPaths,
     ) -> Result<(TaskBody, Vec<QueueInput>), CallError> {
+        // Download each URL, and continue with the path of the local copy.
         for NewInput { source, .. } in &mut task_inputs {
             if let InputSource::Path(path) | InputSource::Software(path) = source
                 && let Some(url) = path.to_str().and_then(parse_url)
@@ -62,8 +63,8 @@ impl TaskInputs {
         let mut files = Vec::with_capacity(task_inputs.len());
         let mut body = TaskBody::default();
         let mut local_inputs: Vec<QueueInput> = Vec::with_capacity(task_inputs.len());
-        let added = task_inputs.into_iter().try_for_each(|input| {
-            let added = match &input {
+        let result = task_inputs.into_iter().try_for_each(|input| {
+            let new_files = match &input {
                 NewInput {
                     source: InputSource::Path(path) | InputSource::Named(path),
                     kind: None,
@@ -80,13 +81,13 @@ impl TaskInputs {
                 }
                 _ => vec![add_input(&mut inputs, input)?],
             };
-            for (file, input) in added {
+            for (file, input) in new_files {
                 files.push(file);
                 local_inputs.extend(input);
             }
             Ok(())
         });
-        let added = added.and_then(|()| {
+        let result = result.and_then(|()| {
             archived.iter().try_for_each(|entries| {
                 let (name, archive) = (root_path(), inputs.add_archive(entries)?);
                 let (file, kind) = (archive.file, archive.kind);
@@ -95,7 +96,7 @@ impl TaskInputs {
                 Ok(())
             })
         });
-        let result = added.and_then(|()| check_names(&mut files));
+        let result = result.and_then(|()| check_names(&mut files));
         if let Err(error) = result {
             inputs.release_buffers(buffers(&local_inputs));
             return Err(error);
@@ -123,8 +124,8 @@ pub fn buffers(inputs: &[QueueInput]) -> Vec<Digest> {
 /// If a task has too many inputs to list individually, removes the smaller files and returns them
 /// grouped into archives.
 fn take_archived(inputs: &mut Vec<NewInput>) -> Vec<Vec<ArchiveEntry>> {
-    let name_bytes: usize = inputs.iter().map(|input| input.name.len()).sum();
-    if inputs.len() <= LISTED_FILES_MAX && name_bytes <= LISTED_BYTES_MAX {
+    let total_name_bytes: usize = inputs.iter().map(|input| input.name.len()).sum();
+    if inputs.len() <= LISTED_FILES_MAX && total_name_bytes <= LISTED_BYTES_MAX {
         return Vec::new();
     }
     // Two inputs with the same name are not archived, so that `check_names` can compare their
@@ -236,6 +237,7 @@ fn add_input(
         }
         InputSource::Bytes(bytes) => inputs.add_bytes(&bytes)?,
         InputSource::Path(path) | InputSource::Named(path) | InputSource::Software(path) => {
+            // The path may really be a reference to another task's output that is kept at a site.
             if let Some(file) = path.to_str().and_then(FileRef::of_reference) {
                 let kind = kind.unwrap_or(InputKind::Data);
                 return Ok((InputFile { name, file, kind }, None));

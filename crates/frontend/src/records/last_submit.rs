@@ -1,5 +1,9 @@
-//! Records which tasks the selectors `last` and `here` (as in `muster wait last`) refer to, and how
-//! the last `muster wait all` finished.
+//! Remembers which tasks each command submitted, so that users need not type task ids. For example,
+//! `muster wait last` selects the latest submit, and `muster wait here` selects the latest submit
+//! from the current directory.
+//!
+//! Each command appends a `LastSubmit` entry to a local index file. The index also records how the
+//! last `muster wait all` finished.
 
 use muster_proto::MasterId;
 use muster_proto::diagnostic::{CommandError, ExitCode};
@@ -18,7 +22,8 @@ use crate::{Client, TaskRange};
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LastSubmit {
-    /// The time at which the command began. A later entry with the same time and key replaces this one.
+    /// The time at which the command began. A command updates its entry by appending a new entry
+    /// with the same `at` and `key`.
     pub at: FileTime,
     /// The name by which the command addressed the master.
     pub name: String,
@@ -44,9 +49,9 @@ pub struct LastSubmit {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SubmitProgress {
-    /// The master may have more tasks than are listed.
+    /// The submit is in progress or was interrupted, so `LastSubmit::ranges` may lack some tasks.
     Begun,
-    /// All tasks of the submit are listed.
+    /// `LastSubmit::ranges` lists all tasks of the submit.
     #[default]
     Complete,
     /// Nothing was submitted, so the entry is ignored.
@@ -128,8 +133,8 @@ impl LastSubmit {
     /// Fails if the master cannot be reached.
     pub async fn complete(&mut self, client: &Client) -> Result<(), CommandError> {
         if let Some(key) = self.key {
-            let runs = client.submit_by_key(key).await?.map(|submit| submit.runs);
-            let tasks = runs
+            let row_ranges = client.submit_by_key(key).await?.map(|submit| submit.runs);
+            let tasks = row_ranges
                 .iter()
                 .flatten()
                 .map(RowRun::range)

@@ -1,9 +1,8 @@
-//! The on-disk record of one `muster run`, `muster submit` or `muster.map`. The run's command keeps
-//! the file locked, and a later `wait` or `retry` appends to it.
+//! The on-disk record of one `muster run`, `muster submit` or `muster.map`. Later commands read it
+//! to learn which tasks have ended and which files they used. A `wait` or `retry` appends to it.
 //!
-//! The first line is the [`RunStart`], and each other line is a [`RunEntry`]. A task's *identity*
-//! is a digest by which it is matched across runs, and a *fingerprint* shows whether a file has
-//! changed. An *in-place* run uses the user's directory instead of sandboxes.
+//! A record is a file of JSON lines: first a [`RunStart`], and then one [`RunEntry`] per event. The
+//! writer keeps the file locked, so readers can tell that the run is still in progress.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions, TryLockError};
@@ -46,15 +45,16 @@ pub struct RunStart {
     pub directory: String,
     /// The command line, without the path of this program.
     pub words: Vec<String>,
-    /// The path of the job log. Empty for `muster submit`. A `muster run` that writes no job log
-    /// gets a path too, which only serves to identify the command.
+    /// The path of the job log. It also identifies repeated runs of the same command, so every
+    /// `muster run` has a path, even if it writes no job log. Empty for `muster submit`.
     pub job_log: String,
     /// The number of tasks in the run.
     pub tasks: u64,
-    /// Set by earlier releases: whether the run repeated all tasks of its command without listing
-    /// them.
+    /// Whether the run started over, and so replaces the outcomes of earlier runs with the same job
+    /// log. Only old releases write this field.
     #[serde(skip_serializing)]
     pub replaces_earlier: bool,
+    /// Whether the tasks run in the user's directory instead of sandboxes.
     pub is_in_place: bool,
     /// Whether the command has a resume option.
     pub is_resume: bool,
@@ -69,11 +69,12 @@ pub struct RunStart {
     pub dependencies: Vec<TaskDependency>,
     /// The earlier runs that this run depends on, directly or indirectly.
     pub earlier_steps: EarlierSteps,
-    /// Whether the record stores the fingerprints of inputs. Records of earlier releases do not.
+    /// Whether the record stores the fingerprints of inputs, which show whether a file has changed.
+    /// Records of earlier releases do not.
     pub has_fingerprints: bool,
     /// Whether the command has no argument lists, so that all files belong to its only task.
     pub is_single: bool,
-    /// The digest of the command without its arguments.
+    /// The digest of the tasks' command, before each task's arguments are filled in.
     pub command: u64,
     /// The master's name; empty if the run started its own local master.
     pub master: String,
@@ -89,14 +90,14 @@ pub struct RunStart {
     pub fixed_options: Option<u64>,
     /// The hosts and sites at which the tasks must not run.
     pub excluded: Vec<String>,
-    /// The paths that the command itself writes, such as its redirected standard output.
+    /// The paths that Muster itself writes, such as its redirected standard output.
     pub own_files: Vec<String>,
     /// What `muster wait` needs to know about the tasks.
     pub description: Option<SubmitDescription>,
     /// The resolved environment and dependencies, which a retry needs. Recorded here only if the
     /// master cannot store them.
     pub context: Option<SubmitContext>,
-    /// The digest of the argument rows, if they come from a file.
+    /// The digest of the table of task arguments, if the table comes from a file.
     pub table: Option<u64>,
 }
 
@@ -197,10 +198,10 @@ impl RunStart {
         self.words.first().is_some_and(|command| command == "map")
     }
 
-    /// Returns the arguments of the command.
+    /// Returns the arguments that follow `muster run` or `muster submit`.
     ///
-    /// For a `muster.map`, builds `muster run` arguments whose only options select where the tasks
-    /// run. The tasks themselves are described by [`RunEntry::Map`].
+    /// A `muster.map` call is translated to `muster run` arguments, such as `--on=p -- 'gzip {}'`.
+    /// Only the options that say where the tasks run are included. [`RunEntry::Map`] has the rest.
     pub fn arguments(&self) -> Vec<String> {
         if !self.is_map() {
             return self.words.iter().skip(1).cloned().collect();
@@ -247,7 +248,8 @@ impl RunStart {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RunEntry {
-    /// The identities of the tasks that the run is going to execute.
+    /// The identities of the tasks that are still open, which the run is going to execute. A task's
+    /// identity is a digest by which the task is matched across runs.
     Open(Vec<u64>),
     /// The arguments of `muster.map`, for a retry.
     Map(Box<MapSpec>),
@@ -279,7 +281,7 @@ pub enum RunEntry {
 pub struct PlannedTask {
     /// The task's number in the run, counted from 1.
     pub number: u64,
-    /// The digest of the task's identity.
+    /// The digest by which the task is matched across runs.
     pub identity: u64,
     pub command: String,
     /// The output directory.
@@ -308,7 +310,8 @@ pub struct PlannedTask {
     pub options: Option<u64>,
 }
 
-/// Outputs that could not be written to their destinations, and that the master no longer stores.
+/// Outputs that could not be written to their destinations. The master no longer stores them, so
+/// they are kept on this host or at a site until the next resume.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct KeptOutputs {
     /// The task's encoded result, without its other outputs and its streams.
@@ -338,7 +341,7 @@ impl KeptOutputs {
 pub struct TaskEntry {
     /// The task's number in the run, counted from 1.
     pub number: u64,
-    /// The digest of the task's identity.
+    /// The digest by which the task is matched across runs.
     pub identity: u64,
     pub command: String,
     /// The cause of the failure; `None` for a success whose outputs were delivered.
@@ -611,7 +614,8 @@ pub(super) fn numbered_entries(dir: &Path) -> Vec<u64> {
 }
 
 /// Removes expired records, oldest first. Stops at the first unexpired record, so that a task's
-/// newer outcome is never deleted while an older one remains.
+/// newer outcome is never deleted while an older one remains. The modification time of `newest`,
+/// the record that was just created, serves as the current time.
 fn remove_expired(state_dir: &Path, numbers: &[u64], newest: &File) {
     let modified = |file: &File| {
         file.metadata()
@@ -654,6 +658,7 @@ mod tests {
         let create = || RecordWriter::create(state_dir.path(), &RunStart::default()).unwrap();
         let mut first = create();
         first.add(&[RunEntry::Exit(3)]).unwrap();
+        // Leave a truncated line in record 1, and make the record old enough to expire.
         first.file.write_all(b"{\"task\":{\"num").unwrap();
         let metadata = first.file.metadata().unwrap();
         first
@@ -676,6 +681,7 @@ mod tests {
             [1, 2],
             "a running command keeps its record"
         );
+        // Once record 1 is unlocked, creating record 3 removes it.
         first.file.unlock().unwrap();
         create().add(&[RunEntry::Exit(0)]).unwrap();
         let has_succeeded = |number| {

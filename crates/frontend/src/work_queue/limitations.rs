@@ -1,4 +1,5 @@
-//! The Work Queue calls and tuning parameters that Muster ignores or rejects, each with the reason.
+//! Muster emulates the API of Work Queue, the task library of CCTools. This file lists the calls
+//! and tuning parameters that Muster ignores or rejects, each with the reason.
 
 /// Returns why Muster does not support a Work Queue call or `tune` parameter, or `None` if no
 /// limitation is known. Calls are identified by their Python method names.

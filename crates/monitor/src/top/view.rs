@@ -170,11 +170,13 @@ impl View {
         })
     }
 
+    /// Shows a detail page, from which Esc returns to the current page.
     fn open(&mut self, page: Page) {
         self.back_stack.push((self.page, self.row.selected()));
         (self.page, self.row) = (page, TableState::default().with_selected(0));
     }
 
+    /// Shows a top-level page, and forgets the pages that led to it.
     fn switch_to(&mut self, page: Page) {
         self.open(page);
         self.back_stack.clear();
@@ -307,6 +309,7 @@ mod tests {
         view.project.set_overview_and_status(0, status);
         let text = screen(&mut view);
         assert!(
+            // Each worker holds one of the 12 unfinished tasks, which leaves 10 in the queue.
             text.contains("10 queued") && text.contains("3 failed") && text.contains("5.00 MB"),
             "{text}"
         );

@@ -1,9 +1,9 @@
 //! Prints the output, failures and warnings of tasks as they end, for the commands `run`, `submit`,
 //! `wait`, `retry` and `exec`.
 //!
-//! A submit is a group of tasks that were submitted together. One `muster wait` can receive tasks
-//! from several submits. An ensemble is the list of tasks that this command created, and a row is a
-//! task's position in that list.
+//! Tasks that this command created form its *ensemble*, with one *row* of arguments per task. For
+//! example, `muster run gzip ::: a b` has two rows. `muster wait` instead receives tasks that
+//! earlier commands submitted, so its tasks may belong to several different submits.
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _, Write as _};
@@ -63,8 +63,7 @@ pub struct RunPrinter {
     pub progress: ProgressPrinter,
     pub tally: Tally,
     pub notes: RunNotes,
-    /// The tasks that the command waits for. If both a failed task and its retry are received, only
-    /// the retry affects the exit status.
+    /// The tasks whose results the command is waiting to download.
     pub to_download: TaskSet,
     style: PrintStyle,
     format: StreamFormat,
@@ -72,8 +71,8 @@ pub struct RunPrinter {
     /// The `--output` patterns that have matched nothing so far, per submit. The key is the
     /// submit's first task, or `None` for the tasks that this command submitted itself.
     unmatched_patterns: BTreeMap<Option<TaskId>, UnmatchedPatterns>,
-    /// For example, if task 3 failed and this command also waits for its retry, task 9, then the
-    /// first set holds 3 and the second holds 9.
+    /// The failed tasks whose retries this command also waits for, and those retries. Only the
+    /// retries affect the exit status. If task 3 was retried as task 9, this is `[{3}, {9}]`.
     failed_and_retries: [TaskSet; 2],
     /// The description of this command's own submit.
     own_submit: Option<SubmitDescription>,
@@ -113,7 +112,7 @@ impl RunPrinter {
         }
     }
 
-    /// Takes the task count and output patterns from a plan.
+    /// Tells the printer how many tasks and which output patterns to expect.
     pub fn expect(&mut self, plan: &RunPlan) {
         self.own_submit.clone_from(&plan.start.description);
         self.tally.total = plan.ensemble.task_count();
@@ -139,7 +138,7 @@ impl RunPrinter {
 
     /// Prints the failures and warnings and, unless `is_quiet` is set, the notes about files.
     pub fn summarize(&self, report: &RunReport, is_quiet: bool) {
-        let [failed, retries] = self
+        let [retried_failures, retries] = self
             .failed_and_retries
             .each_ref()
             .map(|tasks| Vec::from_iter(tasks.ranges()));
@@ -147,7 +146,7 @@ impl RunPrinter {
             (PrintStyle::Exec, _) | (PrintStyle::Wait, StreamFormat::Json) => String::new(),
             // For a single task, omit the excerpt of its standard error, which is still on the
             // screen.
-            (PrintStyle::Wait, _) if self.tally.done() == 1 && failed.is_empty() => {
+            (PrintStyle::Wait, _) if self.tally.done() == 1 && retried_failures.is_empty() => {
                 self.tally.reports.headlines()
             }
             (PrintStyle::Wait | PrintStyle::Run, _) => self.tally.reports.describe(),
@@ -155,10 +154,10 @@ impl RunPrinter {
         // Ignore write errors, because standard error may have been closed along with standard
         // output.
         io::stderr().write_all(failures.as_bytes()).ok();
-        if !failed.is_empty() {
+        if !retried_failures.is_empty() {
             eprintln!(
                 " {}: retried as {}; only the retry affects the exit status",
-                describe_tasks(&failed),
+                describe_tasks(&retried_failures),
                 describe_tasks(&retries)
             );
         }
@@ -221,10 +220,10 @@ impl RunPrinter {
             self.failed_and_retries[1].insert(retry);
             self.tally.reports.add(outcome, || task.command());
         } else if self.add_notes(task, &output) && self.style != PrintStyle::Exec {
+            // The task failed because its program is missing. One warning reports this for all
+            // tasks, so omit the task from the list of failures, and drop its error output.
             self.count(task, false);
             if self.format != StreamFormat::Json {
-                // `add_notes` has found that the task's program is missing. Drop the task's error
-                // output, because one warning reports this for all tasks.
                 output.stderr = StreamContents::default();
             }
         } else {
@@ -240,6 +239,7 @@ impl RunPrinter {
         }
         self.streams
             .add(task.row.as_ref().map_or(0, |row| row.position), formatted)?;
+        // Warn if an input was recomputed, and other tasks have read a different version of it.
         if let Some(warning) = outcome
             .mixed_input
             .as_ref()
@@ -295,12 +295,13 @@ impl RunPrinter {
                 .entry(None)
                 .or_default()
                 .add_filled(outcome, output, |name| ensemble.fill_output(name, *row));
-        } else if let Some((first, submit)) = task.submit {
+        } else if let Some((first_task, submit)) = task.submit {
             self.unmatched_patterns
-                .entry(Some(first))
+                .entry(Some(first_task))
                 .or_insert_with(|| UnmatchedPatterns::new(&submit.patterns))
                 .add(outcome, output);
         }
+        // `exec` collects no notes if the task ran with `--in-place` or its files are unknown.
         let is_silent = self.style == PrintStyle::Exec && task.facts().directory().is_none();
         let (OutcomeKind::Ran { ran, .. }, false) = (&outcome.kind, is_silent) else {
             return false;
@@ -379,6 +380,7 @@ impl RunPrinter {
 
 impl RunObserver for RunPrinter {
     fn observe(&mut self, event: RunEvent<'_>) -> Result<(), CommandError> {
+        // `Diverged` means that a restored master has a different result than it delivered before.
         self.has_error |= matches!(event, RunEvent::Diverged(_)) && self.style == PrintStyle::Wait;
         match event {
             RunEvent::Note(note) => eprintln!(" {note}"),

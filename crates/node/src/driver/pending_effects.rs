@@ -1,9 +1,12 @@
 //! Effects that wait for the journal.
 //!
-//! Nothing may be acknowledged before it is durable, so a state machine can make a frame or a file
-//! deletion depend on a record number. The event loop queues the effect here, and performs it once
-//! the journal is synced up to that record, including at a standby. Deletions wait because
-//! otherwise the journal could refer to a missing file after a crash.
+//! Some effects are unsafe until a journal record is durable. If an acknowledgement were sent too
+//! early, a crash could lose what was acknowledged. If a file were deleted too early, the journal
+//! could still refer to the file after a crash.
+//!
+//! A state machine therefore tags such an effect with the record's log sequence number (`Lsn`). The
+//! event loop queues the effect here until the journal is synced up to that record, both locally
+//! and at the standby master, if there is one.
 
 use std::collections::VecDeque;
 
@@ -123,9 +126,10 @@ mod tests {
         let mut pending = PendingEffects::<u8>::default();
         pending.push(Lsn(3), 1);
 
-        let may_skip = [2, 3, 4].map(|lsn| pending.may_bypass_queue(Lsn(lsn), Lsn(4)));
+        // Records up to 4 are durable, but only record 2 precedes the queued effect's record 3.
+        let may_bypass = [2, 3, 4].map(|lsn| pending.may_bypass_queue(Lsn(lsn), Lsn(4)));
 
-        assert_eq!(may_skip, [true, false, false]);
+        assert_eq!(may_bypass, [true, false, false]);
         assert_eq!(pending.pop_durable(Lsn(4)), Some(1));
         assert!(
             pending.may_bypass_queue(Lsn(4), Lsn(4)) && !pending.may_bypass_queue(Lsn(5), Lsn(4))

@@ -24,8 +24,9 @@ pub fn gpu_features() -> Vec<String> {
     features
 }
 
-/// Parses one compute capability per device, such as `8.6`. A program built for one generation also
-/// runs on later ones, so the oldest device determines the features.
+/// Returns the generations that all NVIDIA devices support. `text` has one line per device with its
+/// generation ("compute capability"), such as `8.6`. A device also runs programs built for earlier
+/// generations, so the result goes up to the generation of the oldest device.
 fn nvidia_generations(text: &str) -> Vec<String> {
     let generation = |line: &str| {
         let (major, minor) = line.trim().split_once('.')?;

@@ -208,6 +208,7 @@ fn write_links(writer: &mut Writer, project: Label<'_>, status: &StatusReply) {
                 name.to_owned()
             }
         };
+        // `is_below` selects the master's links to workers and foremen.
         for link in status.links.iter().filter(|link| link.is_below) {
             let (site, peer) = (("site", &*link.peer.site), ("name", &*link.peer.name));
             writer.sample(&name, &[project, site, peer], value(link));
@@ -230,6 +231,7 @@ fn write_certificates(writer: &mut Writer, project: Label<'_>, status: &StatusRe
         "Time until the first certificate of the master, of a site or of their hosts expires.",
     );
     writer.write_header(name, "gauge", help);
+    // `time_to_expiry` is in microseconds.
     writer.sample(name, &[project], time_to_expiry.0 / 1_000_000);
     let name = "muster_certificate_warning";
     writer.write_header(
@@ -258,6 +260,7 @@ fn write_standby(writer: &mut Writer, project: Label<'_>, status: &StatusReply) 
 }
 
 fn write_pools(writer: &mut Writer, project: Label<'_>, live: &LiveProject) {
+    // Skip unnamed entries, which count the workers that belong to no pool.
     let pools = live
         .status
         .pools
@@ -400,6 +403,7 @@ mod tests {
 
     use super::*;
 
+    /// Checks guarantee P7 of `docs/reference/guarantees.md`.
     #[test]
     fn p7_certificate_warning_starts_a_week_before_expiry() {
         for (days, warning) in [(8, 0), (7, 1), (0, 1)] {

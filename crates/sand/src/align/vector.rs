@@ -1,8 +1,10 @@
 //! Aligns two reads (sequenced DNA fragments) with SIMD, sixteen score matrix cells at a time.
 //!
-//! The matrix is filled one anti-diagonal at a time, because the cells on an anti-diagonal depend
-//! only on the previous two and not on each other. Cell (i, j), with i in the first read and j in
-//! the second, is on diagonal i + j and is stored at index i.
+//! The matrix has a column i for each base of the first read, and a row j for each base of the
+//! second. A cell's score depends on its left, upper and upper-left neighbours, so the cells of a
+//! row cannot be computed in parallel. Cells with the same sum i + j can, for example (1, 3),
+//! (2, 2) and (3, 1). This file calls them *diagonal* i + j, and fills one diagonal at a time.
+//! Within its diagonal, cell (i, j) is stored at index i.
 
 use wide::{i8x16, i16x16};
 
@@ -13,7 +15,7 @@ use super::{
 /// Aligns reads, reusing its buffers from one pair to the next.
 #[derive(Debug, Default)]
 pub struct Aligner {
-    /// The scores of this diagonal and the two before it.
+    /// The scores of the current diagonal and the two before it.
     diagonals: [Vec<i16>; 3],
     /// The traceback steps of all diagonals, concatenated.
     steps: Vec<i8>,
@@ -68,9 +70,9 @@ impl Aligner {
             best.clear();
             best.resize(width + 2 * LANES, 0);
         }
-        for (ends, length) in self.edge_scores.iter_mut().zip([height, width]) {
-            ends.clear();
-            ends.resize(length + 1, 0);
+        for (scores, length) in self.edge_scores.iter_mut().zip([height, width]) {
+            scores.clear();
+            scores.resize(length + 1, 0);
         }
         let steps = (width + height + 2) * (width + LANES) + LANES;
         if self.steps.len() < steps {
@@ -122,7 +124,7 @@ impl Aligner {
             last_column = last_column.min(to.max(0) as usize);
         }
         let steps_start = diagonal * (width + LANES);
-        // Index in `self.second` of the base that this diagonal pairs with i = 0.
+        // Index in `second_reversed` of the base that this diagonal pairs with i = 0.
         let second_offset = width + LANES + height - diagonal;
         let mut index = first_column;
         while index <= last_column {
@@ -171,12 +173,13 @@ impl Aligner {
         let [current, previous, second_previous] = &mut self.diagonals;
         let is_equal = load(&self.first_read, index - 1)
             .simd_eq(load(&self.second_reversed, second_offset + index));
+        // A match scores 2. A mismatch or a gap scores -1.
         let match_score = is_equal.select(i16x16::splat(2), i16x16::splat(-1));
-        let from_diagonal = load(second_previous, index - 1) + match_score;
+        let from_upper_left = load(second_previous, index - 1) + match_score;
         let from_left = load(previous, index - 1) - i16x16::splat(1);
         let from_above = load(previous, index) - i16x16::splat(1);
-        let is_left_better = from_left.simd_gt(from_diagonal);
-        let mut score = is_left_better.select(from_left, from_diagonal);
+        let is_left_better = from_left.simd_gt(from_upper_left);
+        let mut score = is_left_better.select(from_left, from_upper_left);
         let mut step = is_left_better & i16x16::splat(AlignmentStep::First as i16);
         let is_above_better = from_above.simd_gt(score);
         score = is_above_better.select(from_above, score);
@@ -200,8 +203,8 @@ impl Aligner {
         }
         store(current, index, score);
         let step = i8x16::from_i16x16_truncate(step);
-        if let Some(index) = self.steps[steps_offset..].first_chunk_mut::<LANES>() {
-            *index = step.to_array();
+        if let Some(destination) = self.steps[steps_offset..].first_chunk_mut::<LANES>() {
+            *destination = step.to_array();
         }
     }
 
@@ -234,8 +237,8 @@ fn load(values: &[i16], index: usize) -> i16x16 {
 
 #[inline(always)]
 fn store(values: &mut [i16], index: usize, lanes: i16x16) {
-    if let Some(index) = values[index..].first_chunk_mut::<LANES>() {
-        *index = lanes.to_array();
+    if let Some(destination) = values[index..].first_chunk_mut::<LANES>() {
+        *destination = lanes.to_array();
     }
 }
 

@@ -1,8 +1,9 @@
 //! The scheduler's table of children (workers and foremen). A child's number is its index in the
 //! table.
 //!
-//! A change log lets each class (a queue of tasks with equal requirements) re-examine only the
-//! children that changed since it last looked for a free slot.
+//! Each class (a queue of tasks with equal requirements) searches the children for a free slot. To
+//! avoid scanning all children every time, the table keeps a log of the children that changed. A
+//! class reads only the entries that were added since its previous search.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::num::NonZeroU32;
@@ -14,6 +15,7 @@ use crate::seq_map::SeqMap;
 /// number is reused. References sort in join order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ChildRef {
+    /// The child's position in join order, which serves as the generation.
     pub joined: NonZeroU32,
     pub number: u32,
 }
@@ -24,6 +26,7 @@ pub(super) struct ChildTable {
     free_numbers: Vec<u32>,
     by_id: SeqMap<ChildId, u32>,
     last_join_order: Option<NonZeroU32>,
+    /// The number of children on which tasks may be placed.
     placeable_count: u64,
     /// The change log, as pairs of a sequence number and a child's number.
     ///
@@ -35,7 +38,7 @@ pub(super) struct ChildTable {
     /// has entry 12, another change of that child need not be logged, because every class has yet
     /// to read entry 12.
     last_read: u64,
-    /// The children that may now be allowed to run different classes than before.
+    /// The children whose eligibility (which classes they may run) must be checked again.
     eligibility_changed: BTreeSet<u32>,
 }
 
@@ -193,7 +196,7 @@ impl ChildTable {
         self.by_id.values().map(|number| self.get(*number))
     }
 
-    /// Makes every child forget a class, and a category if one is given.
+    /// Makes every child forget a class, and the run times that it has recorded for `category`.
     pub fn forget_class(&mut self, class: u32, category: Option<u32>) {
         for child in self.children.iter_mut().flatten() {
             child.forget_class(class);

@@ -1,14 +1,15 @@
 //! Enforces the limits that a group of tasks shares: the number of concurrent attempts (`--jobs`),
 //! and the interval between starts (`--delay`).
 //!
-//! Retries and speculative copies (second runs of slow tasks) count like any other attempt. The
-//! interval begins when the child (worker or foreman) reports the start, because a leased task may
-//! wait for its files or for a slot.
+//! The scheduler queues tasks with equal requirements together, as a *class*. Classes that share
+//! their limits form a [`LimitGroup`]. Each attempt goes through these steps, including retries and
+//! speculative copies (second runs of slow tasks):
 //!
-//! A class (a queue of tasks with equal requirements) with limits belongs to a [`LimitGroup`].
-//! Placement checks `blocking_limit` before each task. The scheduler calls `count_attempt` when a lease
-//! begins, `count_start` when the child reports the start, and `count_end` when the lease ends.
-//! `pacing_deadline` returns when the next task may start.
+//! 1. `blocking_limit` checks whether the group may have another attempt now.
+//! 2. `count_attempt` is called when the task is leased to a child (a worker or foreman).
+//! 3. `count_start` is called when the child reports that the task has started. The interval is
+//!    measured from here, because a leased task may first wait for its files or for a slot.
+//! 4. `count_end` is called when the lease ends.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -213,7 +214,8 @@ impl Scheduler {
         self.count_start(self.now, task);
     }
 
-    /// Begins the interval of every group, as if one of its tasks started now.
+    /// Begins the interval of every group, as if one of its tasks started now. A restarted master
+    /// needs this, because the time of the last start is not journaled.
     pub fn begin_intervals(&mut self, now: Time) {
         for state in self.limits.groups.values_mut() {
             state.next_start = state.next_start.max(now + state.interval);

@@ -7,8 +7,8 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 pub(super) enum RowOrder {
     /// Only the rows at these positions, in this order.
     Listed(Vec<u64>),
-    /// All rows except the sorted positions in `skipped`, followed by the rows in `appended`.
-    /// `kept` is the number of rows that are not skipped.
+    /// All rows except those in `skipped`, which is sorted. `kept` is the number of remaining rows.
+    /// `appended` lists skipped rows that are added back at the end.
     Skipping {
         kept: u64,
         skipped: Vec<u64>,
@@ -37,8 +37,9 @@ impl RowOrder {
             }
             RowOrder::Skipping { skipped, .. } => {
                 // The old position is `index` plus the number of skipped rows before it. For
-                // example, with rows 0, 2 and 3 skipped, index 1 was row 1 + 3. Find that number by
-                // binary search: `skipped[i]` has `skipped[i] - i` kept rows before it.
+                // example, with rows 0, 2 and 3 skipped, index 1 is old row 4, which follows three
+                // skipped rows. Count them by binary search, using the fact that `skipped[i]` has
+                // `skipped[i] - i` kept rows before it.
                 let (mut low, mut high) = (0, skipped.len());
                 while low < high {
                     let middle = low.midpoint(high);

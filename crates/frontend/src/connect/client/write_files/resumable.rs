@@ -1,8 +1,8 @@
 //! Lets a later command resume the interrupted download of a large file (guarantee X3).
 //!
-//! The temporary name is derived from the file's name and digest, so the next command finds it. A
-//! file lock prevents concurrent writers. The final digest check also covers the bytes from the
-//! earlier download.
+//! The data goes into a partial file, `.muster-HASH.part`. The hash is derived from the final name
+//! and the expected digest, so the next command finds the same partial file. A file lock prevents
+//! concurrent writers. The final digest check also covers the bytes from the earlier download.
 
 use std::fs::File;
 use std::io;

@@ -2,9 +2,9 @@
 //! Muster.
 //!
 //! The scheduler sees all workers at once, knows no run times in advance, and transfers no files.
-//! After each event, it goes through the waiting tasks in order. A task starts on the smallest
-//! worker with enough free resources. If no worker has enough, the task reserves one worker, which
-//! later tasks may not use.
+//! After each event, it goes through the waiting tasks in order. A task starts on the first worker
+//! with enough free resources. Standard workers are listed before those with GPUs or much memory.
+//! If no worker has enough, the task reserves one worker, which later tasks may not use.
 //!
 //! A `Size` is `[cores, megabytes of memory, GPUs]`, so index 0 always means cores.
 
@@ -96,14 +96,15 @@ pub(super) fn schedule(workload: &Workload, order: Order) -> Vec<Vec<u64>> {
                 ready[submit_index].clear();
                 continue;
             }
+            // A reservation counts towards the fair share just as a started task does.
             cores_in_use[submit.project][submit.person] += submit.size[0];
         }
     }
     ends
 }
 
-/// Returns a submit's sort key for `Order::Shared`. `cores[project][person]` is the number of cores
-/// in use.
+/// Returns a submit's sort key for `Order::Shared`. `cores_in_use` is indexed by project, and then
+/// by person.
 ///
 /// Tasks that fit no standard worker (they need a GPU or much memory) come first. Ties go to the
 /// project with the fewest cores in use for its weight, then to the highest priority, and then to
