@@ -1,8 +1,8 @@
 //! An isolated environment for one test: a temporary directory with its own keys and state, and
 //! helpers that run `muster` there.
 //!
-//! Command lines are split as in a shell, and each run has a timeout: `fixture.run("wait --project
-//! p", SOON)`.
+//! Command lines are split as in a shell, and each run has a timeout, here `SOON`:
+//! `fixture.run("wait --project p", SOON)`.
 
 use std::env;
 use std::fs;
@@ -82,8 +82,8 @@ impl Fixture {
         self.path("keys")
     }
 
-    /// Returns a string by which to find this test's processes: the temporary directory's path,
-    /// which occurs only in their environment.
+    /// Returns the string that marks this test's processes: the temporary directory's path. No
+    /// other process has it in its environment variables.
     pub fn mark(&self) -> String {
         self.dir.path().display().to_string()
     }
@@ -249,7 +249,7 @@ impl RunResult {
     }
 }
 
-/// Returns whether fault injection tests should run for minutes instead of seconds.
+/// Returns whether this is a soak test, which injects faults for minutes instead of seconds.
 pub fn is_soak() -> bool {
     env::var_os("MUSTER_SOAK").is_some()
 }

@@ -10,8 +10,8 @@ use crate::fixture::{Fixture, run_to_end};
 use crate::net;
 use crate::wait::LONG;
 
-/// Shell functions that mock `sbatch` and the `cargo` commands, which would take minutes and need
-/// the sources. The program under test is already in `PATH`.
+/// Shell functions that mock `sbatch` and `cargo`. The real `cargo` would take minutes and need the
+/// sources, and the program under test is already in `PATH`.
 const MOCK_COMMANDS: &str = r#"trap 'kill $(jobs -p) 2> /dev/null || true' EXIT
 sbatch() { bash "$1" & }
 cargo() {
@@ -34,7 +34,8 @@ fn commands(page: &str) -> String {
 }
 
 /// Runs a page's commands and returns their output. The commands start in `directory`, inside a
-/// temporary tree with a copy of the examples. Fails if any command warns.
+/// temporary tree with a copy of the examples. Fails if any command warns. Returns `None` if the
+/// test is skipped because no network namespace can be created.
 fn run_page_or_skip(page: &str, directory: &str) -> Option<String> {
     let prefix = net::loopback_only_or_skip()?;
     let fixture = Fixture::new();

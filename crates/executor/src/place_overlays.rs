@@ -1,6 +1,10 @@
-//! Merges the outputs of earlier workflow steps into a sandbox. Each earlier task's files, called
-//! an overlay (unrelated to overlay mounts), first arrive in a staging directory. They are then
-//! moved to their final paths, replacing any inputs there. The latest step wins.
+//! Merges the outputs of a workflow's earlier tasks into the sandbox of the next task.
+//!
+//! The files of one earlier task are an *overlay* (unrelated to overlay mounts). They arrive in a
+//! staging directory, and are then moved to their final paths, replacing any inputs there.
+//!
+//! If several overlays have the same file, the latest workflow step wins. For example, if task B
+//! ran after task A and both wrote `state.dat`, the sandbox gets B's version.
 
 use std::collections::BTreeMap;
 use std::ffi::CString;
@@ -113,6 +117,8 @@ impl Entry {
         Ok(entry)
     }
 
+    /// Replaces `target` with this entry. For a directory, only ensures that `target` is a
+    /// directory, because the files in it are moved separately.
     fn move_to(&self, target: &Entry) -> io::Result<()> {
         if self.kind()? == Some(FileType::Directory) {
             return target.make_directory();

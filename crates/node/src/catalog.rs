@@ -1,4 +1,4 @@
-//! The catalog service and its clients.
+//! The catalog, a replicated name service through which sites find masters, and its clients.
 //!
 //! [`replica`] runs one replica: its links, clients and journal. [`CatalogClient`] sends requests
 //! to any replica and follows the leader. Two modules build on the client: [`register`] keeps a

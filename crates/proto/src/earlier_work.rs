@@ -3,15 +3,15 @@
 //! share one result.
 //!
 //! The caller describes the previous submission of the same task as an [`EarlierTask`], and passes
-//! that to [`runs_again`]. The command line takes the facts from its local record and from the
-//! master. A master looks the idempotency key up, and always uses [`Resumed::Unchanged`].
+//! that to [`runs_again`]. A second argument says which outcomes to keep. On the command line the
+//! user chooses that, whereas a master always uses [`Resumed::Unchanged`].
 
 /// Which earlier outcomes a resumed run keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Resumed {
     /// Keep no outcome, so that all tasks run again.
     Nothing,
-    /// Keep both successes and failures, as `--resume` does.
+    /// Keep the outcome of every task that has ended, even a failure, as `--resume` does.
     Ended,
     /// Keep successes, and run failed tasks again.
     Succeeded,
@@ -31,7 +31,7 @@ pub enum EarlierTask {
     Failed,
     /// The task succeeded, and nothing has changed since.
     Succeeded,
-    /// The task succeeded with a different version of its inputs.
+    /// The task succeeded with an older version of its inputs.
     OlderInput,
     /// The task succeeded, but an output is now missing or replaced.
     LostOutput,

@@ -1,11 +1,11 @@
 //! Transfers files between Muster processes. Transfers use a QUIC connection of their own, the bulk
 //! connection, separate from the control connection that carries scheduling messages.
 //!
-//! Each pair of processes has one bulk connection, opened by the side that opens the control
-//! connection. Large files use additional TCP streams ([`carrier`]), or [`parallel`] QUIC
-//! connections if the network is fast and TCP is unavailable. Either side can send requests: each
-//! transfer is a stream that begins with one
-//! [`BulkRequest`](muster_proto::wire::bulk::BulkRequest).
+//! The side that opens the control connection also opens the bulk connection, but either side can
+//! send requests. Each transfer is a stream that begins with one
+//! [`BulkRequest`](muster_proto::wire::bulk::BulkRequest). The data of a large file goes over
+//! additional TCP streams ([`carrier`]). On a fast network where TCP is unavailable, it goes over
+//! [`parallel`] QUIC connections instead.
 //!
 //! `fetch` sends requests and `serve` answers them. Both use `parts` for large files, and `push`
 //! sends small files before they are requested. All changes to the content store go through one

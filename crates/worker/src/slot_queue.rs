@@ -16,8 +16,8 @@ use muster_sched::SmallMap;
 
 use crate::RunId;
 
-/// The target run time of a slot's whole queue, including the current run. A round trip to the task
-/// runner takes about 0.3 ms, or 3% of this, so longer runs are not worth queueing.
+/// A run is queued only if it is expected to start within this time. Behind a longer run, queueing
+/// would save less than 3%, because a round trip to the task runner takes about 0.3 ms.
 const QUEUE_SPAN_MAX: Span = Span::millis(10);
 /// The maximum number of runs queued in one slot. Large enough for one wake-up of the task runner
 /// to serve several runs, and small enough to recall them quickly.
@@ -40,7 +40,7 @@ pub(crate) struct SlotQueues {
 
 #[derive(Debug)]
 struct Run {
-    /// The run's task, or `None` if its attempt was dropped.
+    /// The run's task, or `None` if the worker has abandoned the attempt.
     task: Option<TaskKey>,
     resources: Resources,
     state: RunState,
@@ -244,8 +244,8 @@ impl SlotQueues {
         recalled
     }
 
-    /// Records that a run's attempt was dropped. The run keeps its slot until it ends. Returns true
-    /// if the run is still queued, in which case it may start before it is killed.
+    /// Marks a run as abandoned: its result is no longer wanted. It keeps its slot until it ends.
+    /// Returns true if the run is still queued, in which case it may start before it is killed.
     pub fn abandon(&mut self, run: RunId) -> bool {
         let Some(run) = self.runs.get_mut(run) else {
             return false;
@@ -255,7 +255,7 @@ impl SlotQueues {
     }
 
     /// Removes a run that has ended or was recalled, and passes its slot, if it had one, to the
-    /// next queued run. Returns the run's task, unless its attempt was dropped.
+    /// next queued run. Returns the run's task, unless the run was abandoned.
     pub fn remove(&mut self, now: Time, run: RunId) -> Option<TaskKey> {
         let removed = self.runs.remove(run)?;
         match removed.state {
@@ -320,7 +320,7 @@ impl SlotQueues {
     }
 }
 
-/// Whether attempts wait for resources.
+/// The state of the worker's backlog: the attempts that wait for free resources.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ResourceWait {
     Empty,
@@ -348,6 +348,7 @@ mod tests {
         let running = slots.start(at(0), key(1), core);
         let overdue = slots.enqueue(at(0), key(2), running);
         let later = slots.enqueue(at(15), key(3), running);
+        // After 20 ms (`QUEUE_WAIT_MAX`), `overdue` is recalled together with the run behind it.
         assert_eq!(slots.recall(at(20), ResourceWait::Empty), []);
         assert_eq!(slots.recall(at(21), ResourceWait::Empty), [later, overdue]);
     }

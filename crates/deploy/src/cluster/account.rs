@@ -1,5 +1,5 @@
-//! Determines which daemons this Unix account may run. An account receives a role, such as foreman
-//! or master, when it joins a federation (the hosts that trust one signing key).
+//! Determines which daemons this Unix account may run. An account receives one or more roles, such
+//! as foreman or master, by joining a federation (the hosts that trust one signing key).
 
 use muster_frontend::connect::joined;
 use muster_frontend::records::{dirs, site_keys};
@@ -22,9 +22,9 @@ pub fn identities() -> Vec<Peer> {
 }
 
 /// Checks that this account may run a daemon with `role` at `site`. If not, returns the account's
-/// actual role as the error.
+/// first role as the error.
 pub fn may_run(role: Role, site: &str) -> Result<(), Role> {
-    let (roles, daemon) = (
+    let (own_identities, daemon) = (
         identities(),
         Peer {
             role,
@@ -34,9 +34,9 @@ pub fn may_run(role: Role, site: &str) -> Result<(), Role> {
     );
     // The daemon needs a certificate that is derived from one of the account's identities.
     // `derived_lifetime_ms` returns `None` if an identity is not entitled to that certificate.
-    match roles.first() {
+    match own_identities.first() {
         Some(first)
-            if roles
+            if own_identities
                 .iter()
                 .all(|identity| derived_lifetime_ms(identity, &daemon).is_none()) =>
         {
@@ -46,24 +46,24 @@ pub fn may_run(role: Role, site: &str) -> Result<(), Role> {
     }
 }
 
-/// Returns whether `name` refers to a site that this account has joined, rather than to one of the
-/// account's own projects.
+/// Returns whether `name` is only a site whose foreman this account runs, and not also one of the
+/// account's own projects. (A project's local site has the same name as the project.)
 pub fn is_joined_site_only(name: &str) -> Result<bool, CommandError> {
     if site_keys::selected().is_some_and(|site| site.name == name) {
         return Ok(true);
     }
-    let roles = identities();
+    let own_identities = identities();
     let can_own_projects = |identity: &Peer| {
         matches!(identity.role, Role::User | Role::Master) && !belongs_to_site(identity, name)
     };
-    Ok(roles
+    Ok(own_identities
         .iter()
         .any(|identity| identity.role == Role::Foreman && identity.site == name)
-        && !roles.iter().any(can_own_projects)
+        && !own_identities.iter().any(can_own_projects)
         && !dirs::state()?.join("masters").join(name).exists())
 }
 
-/// Returns whether `identity` is a host at `site`, or the standby master that runs there.
+/// Returns whether `identity` is a foreman, catalog replica, worker or standby master of `site`.
 pub fn belongs_to_site(identity: &Peer, site: &str) -> bool {
     match identity.role {
         Role::Foreman | Role::Catalog | Role::Worker => identity.site == site,

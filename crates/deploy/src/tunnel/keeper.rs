@@ -1,7 +1,8 @@
 //! The keeper: a service that runs a tunnel's `ssh` process and restarts it when it exits.
 //!
 //! It reconnects after network failures. To avoid getting the account locked, it never retries a
-//! rejected login, even after a reboot, until the user has logged in interactively again.
+//! rejected login, even after a reboot, until the user has logged in interactively again. That
+//! login leaves a *shared connection* (ssh's `ControlMaster`) open, which the keeper reuses.
 //!
 //! A *site* tunnel lets a remote site reach the daemons on this side. A *person* tunnel lets a
 //! user's commands reach the daemons on the remote side. In both, an `Entrance` is the loopback
@@ -65,8 +66,8 @@ enum TunnelKind {
 #[serde(default)]
 pub(super) struct TunnelState {
     pub is_open: bool,
-    /// Set while `muster site add` is setting the site up. The first connection must then leave the
-    /// site's services alone.
+    /// Set while `muster site add` is setting the site up. The tunnel then does not restart the
+    /// site's stopped services, as it otherwise does when it connects.
     pub is_being_set_up: bool,
     /// The message of the last failure.
     pub reason: Option<String>,
@@ -164,17 +165,17 @@ struct Keeper<'a> {
 }
 
 impl Keeper<'_> {
-    /// Runs `ssh` until it exits. Returns whether the tunnel was open.
+    /// Runs `ssh` until it exits. Returns whether the tunnel opened in the meantime.
     fn connect(&mut self) -> Result<bool, CommandError> {
         // Check that the state is writable first, because a failed login must never go unrecorded.
         self.state.save(&self.service)?;
         self.ssh.variables = definition::open(self.service.name(), None)?.login_variables();
-        let messages = self.service.log().with_file_name("ssh-messages");
-        let result = muster_node::daemon::runtime()?.block_on(self.run_session(&messages));
+        let stderr_path = self.service.log().with_file_name("ssh-messages");
+        let result = muster_node::daemon::runtime()?.block_on(self.run_session(&stderr_path));
         let was_open = std::mem::take(&mut self.state.is_open);
         self.state.cancel_forward(&self.ssh);
         let messages =
-            String::from_utf8_lossy(&fs::read(messages).unwrap_or_default()).into_owned();
+            String::from_utf8_lossy(&fs::read(stderr_path).unwrap_or_default()).into_owned();
         let (failure, reason) = SshFailure::of(&messages);
         self.state.reason = Some(match result {
             Err(error) if !was_open => error.to_string(),
@@ -225,19 +226,19 @@ impl Keeper<'_> {
         child: &mut Child,
         legacy_entrance: Option<Entrance>,
     ) -> io::Result<()> {
-        let (mut output, mut input) = child
+        let (mut to_remote, mut from_remote) = child
             .stdin
             .take()
             .zip(child.stdout.take())
             .expect("stdin and stdout of ssh are piped");
-        let Some(hello) = protocol::receive_unbuffered::<Hello>(&mut input) else {
+        let Some(hello) = protocol::receive_unbuffered::<Hello>(&mut from_remote) else {
             return Ok(());
         };
         if let Some(legacy_entrance) = legacy_entrance {
             let resolver = self.site_resolver();
             self.mark_open()?;
             let ended = muster_transport::runtime::spawn_blocking(move || {
-                io::copy(&mut input, &mut io::sink())
+                io::copy(&mut from_remote, &mut io::sink())
             });
             tokio::select! {
                 _ = ended => {}
@@ -257,14 +258,14 @@ impl Keeper<'_> {
             ));
         }
         protocol::send(
-            &mut output,
+            &mut to_remote,
             &Start {
                 repairs_site: !self.state.is_being_set_up,
             },
         )?;
         let pipes = Pipes {
-            input: input.into(),
-            output: output.into(),
+            input: from_remote.into(),
+            output: to_remote.into(),
         };
         if let (true, Some(keys)) = (is_for_person, &self.args.keys) {
             let entrance = Entrance::for_keys(keys).await?;

@@ -1,8 +1,11 @@
 //! Tests that a site gives back the tasks that it cannot run, so that they are neither stuck nor
-//! passed back and forth without explanation (guarantee M14).
+//! passed back and forth without explanation (guarantee M14, hence the prefix `m14_`).
 //!
 //! The site reports a refusal as `Loss::NotServed`. Its next offer of resources *withdraws* the
-//! refusal, which lets the master try again. `first(n)` is the first attempt at task `n`.
+//! refusal, which lets the master try again. A task that the site gives back for another reason,
+//! such as a recall, is reported as `Loss::Evicted`.
+//!
+//! `first(n)` is the first attempt at task `n`.
 
 use muster_foreman::SiteState;
 use muster_proto::outcome::Loss;
@@ -43,7 +46,8 @@ fn a_later_offer_does_not_overtake_a_refusal() {
 
     harness.add_worker("w2", 1);
 
-    // Each frame is held back until the journal is durable up to the position paired with it.
+    // Each frame comes with the journal position that must be durable before it is sent. The offer
+    // must not be sent first, because it would then fail to withdraw the refusal.
     let frames = harness.take_gated_frames(master);
     assert!(
         matches!(&frames[..], [(Frame::Reports(_), refusal), (Frame::Offer(_), offer)] if refusal <= offer)
@@ -132,6 +136,7 @@ fn a_refusal_for_a_drain_is_withdrawn_when_the_drain_ends() {
         [(first(1), Loss::NotServed)]
     );
 
+    // End the drain by replacing all drain windows with an empty list.
     harness.receive(
         master,
         Drains {

@@ -24,6 +24,7 @@ fn status_reports_cache_statistics() {
     let mut harness = Harness::new();
     let master = harness.connect_parent("m1");
     harness.add_worker("w1", 4);
+    // Every task has file 7 as its input.
     harness.assign(master, MASTER, 1, &[first(1), first(2)], &[7]);
     harness.finish_fetch(master, 7, FetchResult::Stored);
     harness.assign(master, MASTER, 1, &[first(3)], &[7]);
@@ -89,6 +90,7 @@ fn status_includes_child_foremen_that_reply_in_time() {
     harness.receive(
         responsive,
         StatusReply {
+            // An arbitrary value by which to recognise this reply.
             rss_bytes: 5,
             ..StatusReply::default()
         },
@@ -137,6 +139,7 @@ fn an_explanation_of_a_file_names_the_foremen_that_know_it() {
     let Some(Frame::ExplainReply(explanation)) = harness.take_frames(master).pop() else {
         panic!("the foreman sent no explanation")
     };
+    // The foreman's own answer comes first, and then the child's.
     assert_eq!(explanation.lines.len(), 2);
     assert_eq!(explanation.lines[0].to_string(), "not in the cache");
     assert!(
@@ -151,10 +154,12 @@ fn a_result_that_is_acknowledged_twice_unpins_its_files_once() {
     let master = harness.connect_parent("m1");
     let worker = harness.add_worker("w1", 2);
     harness.assign(master, MASTER, 1, &[first(1), first(2)], &[]);
+    // Both tasks output file 5. Each result pins the file in the cache until it is acknowledged.
     for task in [1, 2] {
         harness.finish(worker, first(task), &[5]);
         harness.finish_fetch(worker, 5, FetchResult::Stored);
     }
+    // Acknowledge task 1 twice. Task 2's pin must remain.
     harness.acknowledge(master, MASTER, &[first(1), first(1)]);
     harness.take_frames(master);
     let subject = ExplainSubject::File(digest(5));

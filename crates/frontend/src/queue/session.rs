@@ -1,5 +1,6 @@
-//! Exchanges a queue's tasks and outcomes with the master, in concurrent loops that share one
-//! client.
+//! Connects a queue, through which an application submits tasks, to the master. One loop sends the
+//! tasks, another receives their outcomes, and a third acknowledges each outcome to the master once
+//! the application has accepted it.
 //!
 //! The application refers to a task by its *number* in the queue, and the master by its *id*. A
 //! task may have a *key*, by which a restarted application gets an earlier task's result instead of
@@ -51,14 +52,15 @@ pub(super) struct QueueSession<'a> {
     url_inputs: Arc<UrlInputs>,
     /// Whether the queue has its own master (`Exclusive`), or shares it with other applications.
     master_use: MasterUse,
-    /// The master's name for run records. Empty if the queue has its own master.
+    /// The master's name, for this computer's record of each `map` call. Empty if the queue has its
+    /// own master.
     master_name: String,
     /// Whether there are *dormant* tasks. These are tasks with keys that the application submitted
     /// before it was restarted, and has not asked for again.
     has_dormant_tasks: bool,
     receiver: OutcomeReceiver,
-    /// Signs the tasks' output directories, so that `muster wait` can deliver their results. Set
-    /// only for a shared master.
+    /// Signs the tasks' output directories, because `muster wait` downloads results only to a
+    /// stored path that this computer has signed. Set only for a shared master.
     signer: Option<Signer>,
 }
 
@@ -133,44 +135,44 @@ impl QueueSession<'_> {
     }
 
     /// Handles the application's requests until it closes the queue.
-    async fn handle_requests(&self, position: &mut SubmitProgress) -> Result<(), QueueError> {
+    async fn handle_requests(&self, progress: &mut SubmitProgress) -> Result<(), QueueError> {
         let (mut cancelled, mut next_group) = (BTreeSet::new(), interval(GROUP_POLL_INTERVAL));
         next_group.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let requests = self.state.take_requests();
             if requests.is_empty() {
-                let has_waiting = !position.unsent.waiting.is_empty();
+                let has_waiting = !progress.unsent.waiting.is_empty();
                 tokio::select! {
                     () = self.state.requests_added.notified() => {}
-                    _ = next_group.tick(), if has_waiting => self.submit_next_group(position).await?,
+                    _ = next_group.tick(), if has_waiting => self.submit_next_group(progress).await?,
                 }
             }
             for request in requests {
                 // Ignore errors when replying, which only mean that the caller has stopped waiting.
                 match request {
-                    QueueRequest::Submit(task) => position.unsent.unchecked.push_back(*task),
+                    QueueRequest::Submit(task) => progress.unsent.unchecked.push_back(*task),
                     QueueRequest::BeginMap(call, reply) => {
                         let result = call.begin(&self.client, self.master_name.clone()).await;
                         reply.send(result).ok();
                     }
                     QueueRequest::Cancel(numbers, reply) => {
-                        self.submit(position, WhenFull::Wait).await?;
-                        let unsent = self.cancel_unsent(position.unsent.remove(&numbers));
+                        self.submit(progress, WhenFull::Wait).await?;
+                        let unsent = self.cancel_unsent(progress.unsent.remove(&numbers));
                         let sent = self.cancel(&numbers, &mut cancelled).await?;
                         reply.send(unsent + sent).ok();
                     }
                     QueueRequest::Update(numbers, request, reply) => {
-                        self.submit(position, WhenFull::Wait).await?;
+                        self.submit(progress, WhenFull::Wait).await?;
                         reply.send(self.update(&numbers, *request).await?).ok();
                     }
                     QueueRequest::Flush(reply) => {
-                        self.submit(position, WhenFull::Fail).await?;
+                        self.submit(progress, WhenFull::Fail).await?;
                         reply.send(()).ok();
                     }
                     QueueRequest::FindData(place, reply) => {
                         // Submit first, so that the master knows which files the earlier tasks will
                         // write.
-                        self.submit(position, WhenFull::Wait).await?;
+                        self.submit(progress, WhenFull::Wait).await?;
                         reply.send(self.client.find_data(place).await?).ok();
                     }
                     QueueRequest::CheckDestinations(destinations, reply) => {
@@ -178,18 +180,18 @@ impl QueueSession<'_> {
                         reply.send(result).ok();
                     }
                     QueueRequest::Status(reply) => {
-                        self.submit(position, WhenFull::Wait).await?;
+                        self.submit(progress, WhenFull::Wait).await?;
                         reply.send(self.client.status().await?).ok();
                     }
                     QueueRequest::Events(position, reply) => {
                         reply.send(self.client.events(position).await?).ok();
                     }
                     QueueRequest::Explain(number, reply) => {
-                        self.submit(position, WhenFull::Wait).await?;
+                        self.submit(progress, WhenFull::Wait).await?;
                         reply.send(self.explain(number).await?).ok();
                     }
                     QueueRequest::FindRunning(numbers, reply) => {
-                        self.submit(position, WhenFull::Wait).await?;
+                        self.submit(progress, WhenFull::Wait).await?;
                         reply.send(self.find_running(&numbers).await?).ok();
                     }
                     QueueRequest::Drain(change, windows, reply) => {
@@ -197,12 +199,12 @@ impl QueueSession<'_> {
                         reply.send(drained.is_some()).ok();
                     }
                     QueueRequest::Close => {
-                        self.submit(position, WhenFull::Fail).await?;
+                        self.submit(progress, WhenFull::Fail).await?;
                         return Ok(());
                     }
                 }
             }
-            self.submit(position, WhenFull::Wait).await?;
+            self.submit(progress, WhenFull::Wait).await?;
         }
     }
 
@@ -295,8 +297,8 @@ impl QueueSession<'_> {
         }
     }
 
-    /// Resolves the dependencies and keys of queued tasks, stopping at the first task with an
-    /// unsent predecessor. Returns the tasks that must be sent to the master.
+    /// Resolves the dependencies and keys of the unchecked tasks, and returns the tasks to send.
+    /// Stops at the first task with an unsent predecessor, because that predecessor has no id yet.
     async fn take_ready_tasks(
         &self,
         progress: &mut SubmitProgress,
@@ -324,6 +326,8 @@ impl QueueSession<'_> {
                 .as_ref()
                 .filter(|_| self.client.supports_task_keys())
                 .and_then(|signer| self.state.map_rows.output_dir(task.number, signer));
+            // A resumed `map` call, or a key in the legacy format, may refer to a task that the
+            // master already has. That earlier task is either reused or replaced.
             let earlier = match self.state.map_rows.adopted_task(task.number) {
                 Some(id) => EarlierTask::Continued(id),
                 None => {
@@ -357,8 +361,8 @@ impl QueueSession<'_> {
         if !unsent.awaited.is_empty() {
             return Ok(());
         }
-        // Close the connection for file transfers, so that the next upload opens a new one. The
-        // master waits for pending deletions to free disk space only once per connection.
+        // The master may still be deleting the previous group's inputs. It lets an upload wait for
+        // that space only once per connection, so release the file connection to get a new one.
         self.client.release_files().await;
         let open_tasks_with_inputs = self.find_open(&self.state.tasks_with_inputs()).await?;
         let count = match unsent
@@ -397,7 +401,7 @@ impl QueueSession<'_> {
         Ok(())
     }
 
-    /// Returns the `tasks` that have no outcome at the master.
+    /// Returns the `tasks` that are still open: they have no outcome at the master.
     async fn find_open(&self, tasks: &TaskSet) -> Result<TaskSet, ClientError> {
         let states = self.client.task_states(tasks).await?.into_iter();
         let open = states.filter(|entry| entry.state == KnownState::Open);
@@ -467,7 +471,7 @@ impl QueueSession<'_> {
         Ok(())
     }
 
-    /// Submits a non-empty batch, and returns the ids of its tasks.
+    /// Sends the submit request for a non-empty batch, and returns the ids of its tasks.
     async fn send_batch(
         &self,
         batch: &[PendingTask],
@@ -490,7 +494,7 @@ impl QueueSession<'_> {
             .and_then(|signer| Some((signer, std::env::current_dir().ok()?)));
         let origin =
             current_dir.map(|(signer, current_dir)| signer.output_dir(&current_dir, String::new()));
-        let groups = batch.chunk_by(has_same_template).map(|tasks| TaskGroup {
+        let by_template = batch.chunk_by(has_same_template).map(|tasks| TaskGroup {
             template: Arc::new(Template {
                 output_dir: origin.clone(),
                 ..match tasks[0].key {
@@ -501,9 +505,10 @@ impl QueueSession<'_> {
             tasks: bodies(tasks),
             keys: tasks.iter().filter_map(work_key).collect(),
         });
-        self.client.submit_groups(groups.collect()).await
+        self.client.submit_groups(by_template.collect()).await
     }
 
+    /// Calls `send_batch` and records the tasks' ids. If the batch is refused, its tasks fail.
     async fn submit_batch(
         &self,
         batch: &[PendingTask],
@@ -669,7 +674,7 @@ impl QueueSession<'_> {
         }
     }
 
-    /// Acknowledges accepted outcomes. Returns only with an error.
+    /// Acknowledges the outcomes that the application accepts. Returns only with an error.
     async fn acknowledge_outcomes(&self) -> Result<(), QueueError> {
         loop {
             self.state.outcomes_accepted.notified().await;

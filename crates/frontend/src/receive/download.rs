@@ -31,15 +31,14 @@ pub struct TaskStreams {
 }
 
 /// Downloads the outputs of `outcomes` to their `destinations`, and large streams to `streams_dir`.
-/// `places` decides which existing files may be overwritten.
+/// `places` decides which existing files may be overwritten, and collects notes for the user.
 ///
-/// If an output cannot be written, or the master has lost it, the failure is recorded in `places`
-/// and the other downloads continue. For a library client, a failed transfer is recorded in the
-/// same way.
+/// If an output cannot be written, or the master has lost it, it is noted as *unplaced* and the
+/// other downloads continue.
 ///
 /// # Errors
-/// Fails if the master cannot be reached or refuses the request or, for the CLI, if a transfer
-/// fails.
+/// Fails if the master cannot be reached or refuses the request. A failed transfer is an error only
+/// for a CLI command; for a library client, the file is noted as unplaced.
 pub async fn download(
     client: &Client,
     streams_dir: &Path,

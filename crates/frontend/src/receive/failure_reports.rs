@@ -40,8 +40,8 @@ struct FailureGroup {
     headline: String,
     /// An excerpt of the first task's error output.
     last_lines: String,
-    /// The group's other tasks with their commands, at most `COMMANDS_SHOWN_MAX`. A larger group
-    /// shows none of them.
+    /// Up to `COMMANDS_SHOWN_MAX` tasks after the first, with their commands. They are shown only
+    /// if the list is complete.
     other_commands: Vec<(TaskId, String)>,
 }
 
@@ -50,6 +50,7 @@ struct FailureGroup {
 enum Cause {
     /// The task exceeded this limit of the batch job that ran its worker.
     Job(muster_proto::wire::JobEndCause),
+    /// Exactly this failure, for example one particular exit code.
     Exact(Failure),
     /// The task exceeded this limit on this resource.
     Limit(Resource, u64),
@@ -137,7 +138,7 @@ impl FailureReports {
         text
     }
 
-    /// Formats the reports without standard error, for a user who has just seen it.
+    /// Formats only each group's headline, for a user who has already seen the error output.
     pub fn headlines(&self) -> String {
         self.groups
             .iter()
@@ -271,10 +272,10 @@ fn excerpt(bytes: &[u8]) -> String {
 }
 
 /// Returns the text by which failures with the same cause are compared. It consists of the last
-/// lines of stderr with their digits removed, followed by `excerpt_lines`, the excerpt that the
-/// user sees.
+/// lines of stderr, followed by `excerpt_lines`, the excerpt that the user sees. Digits are removed
+/// from the first part, so that timestamps there do not split a group.
 ///
-/// If the excerpt is empty, the last line of stdout is used instead, because the program may have
+/// If the excerpt is empty, the last line of stdout replaces stderr, because the program may have
 /// printed its error there.
 fn compared_lines(outcome: &Outcome, excerpt_lines: &str) -> String {
     let (stream, count): (&[u8], _) = match &outcome.kind {
@@ -422,6 +423,7 @@ mod tests {
 
     #[test]
     fn the_end_of_a_stream_is_shown_without_blank_lines() {
+        // Only the last three non-blank lines are shown.
         assert_eq!(
             excerpt(b"0\n1\n2\n\n3\x07\n\n"),
             "   | 1\n   | 2\n   | 3\\u{7}\n"

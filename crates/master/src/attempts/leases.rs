@@ -1,8 +1,10 @@
 //! Leases tasks to children (workers and foremen), and stops or cancels their attempts.
 //!
-//! An *open* task has no outcome yet. A task is *leased ahead* if a site holds it while its
-//! predecessors (the tasks that it depends on) are unfinished. A *template* holds the settings that
-//! several tasks share, and a *variant* is a copy of a template with adjusted resources.
+//! A task is *open* until it has an outcome. It normally passes through three stages: `Ready` in
+//! the scheduler's queue, `Leased` to a child, and `Arriving` while its result is downloaded.
+//!
+//! A task can also be *leased ahead* (stage `Ahead`). For example, if task B depends on task A,
+//! the site that runs A may receive B before A has finished.
 
 use std::collections::BTreeMap;
 
@@ -127,7 +129,8 @@ impl Leases {
                 update_inputs(journal, &self.tasks, task, out);
             }
             let state = journal.state();
-            // Withdraw successors that are leased ahead, because they depend on an earlier attempt.
+            // This task gets a new attempt. Withdraw any successors that were leased ahead, because
+            // they wait for its previous attempt.
             self.withdraw_successors(state, task);
             if dependents.is_watched(task) {
                 self.ahead.check_successors_of(task);
@@ -155,6 +158,9 @@ impl Leases {
     }
 
     /// Returns what a child needs to run an attempt at a leased task.
+    ///
+    /// The result names the task's template (the settings that it shares with other tasks), or a
+    /// *variant*: a copy of that template with adjusted resources.
     pub(super) fn build_assigned(
         &self,
         variants: &Variants,
@@ -171,6 +177,8 @@ impl Leases {
         if let moves @ 1.. = self.sched.moves_of(attempt.key) {
             body.progress.get_or_insert_default().moves = moves;
         }
+        // Only the master counts project-wide resources such as licences, so tell the site not to
+        // restart the task itself.
         if self.sched.uses_project_resources(attempt.key) {
             body.progress.get_or_insert_default().is_counted = true;
         }
@@ -204,6 +212,7 @@ impl Leases {
         let task_ids = tasks.iter().map(|task| task.task);
         let assignment = Assignment {
             usage_elsewhere: self.sched.usage_elsewhere(state.master, child),
+            // The tasks that only a few of the project's workers can run.
             scarce: task_ids
                 .filter(|task| is_foreman && self.sched.is_scarce(state.key(*task)))
                 .collect(),
@@ -258,7 +267,7 @@ impl Leases {
         }
     }
 
-    /// Cancels an attempt, and remembers to reject it if the child reports it again on this link.
+    /// Cancels an attempt, and remembers to refuse it if the child reports it again on this link.
     pub(super) fn refuse(&mut self, state: &DurableState, link: LinkId, attempt: AttemptId) {
         if state.open.contains_key(&attempt.key.task) {
             self.refused.add(link, attempt);
@@ -266,7 +275,7 @@ impl Leases {
         self.outbox.cancel(link, attempt);
     }
 
-    /// Tells a running task to exit. Returns whether a new stop request was sent.
+    /// Tells a running task to exit gracefully. Returns whether a new stop request was sent.
     pub fn stop_attempt(&mut self, now: Time, state: &DurableState, task: TaskId) -> bool {
         let Some((attempt_no, child)) = self.tasks.lease_of(task) else {
             return false;

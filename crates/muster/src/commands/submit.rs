@@ -29,6 +29,7 @@ pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
     // With `--in-place`, a marker file lets workers check that they see this same directory.
     let (_marker, in_place) = args.tasks.mark_directory(MarkerLifetime::Queue)?.unzip();
     let (spec, planning) = (args.spec(in_place), &args.planning);
+    // A dry run also works if no master is selected.
     let master_name = args
         .master
         .name()
@@ -48,23 +49,25 @@ pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
     )?;
     print_warnings(plan.ensemble.surplus_predecessors_warning());
     plan.start.context = Some(context);
-    let has_tasks = plan.ensemble.task_count() > 0;
-    // When resuming, these tasks of the earlier run are kept instead of being submitted again.
+    let were_tasks_requested = plan.ensemble.task_count() > 0;
+    // When resuming, `complete` removes from the plan the tasks that are kept from the earlier run.
     let kept_tasks =
         planning.complete(&mut plan, &args.master, &args.after, &LoggedEnds::default())?;
     if planning.dry_run {
         report_kept(&kept_tasks, ExitCode::Success);
         return planning.print_tasks(plan, &spec, &args.master);
     }
-    if has_tasks && plan.ensemble.task_count() == 0 {
+    if were_tasks_requested && plan.ensemble.task_count() == 0 {
         report_nothing_to_run(&kept_tasks);
-    } else if has_tasks
+    } else if were_tasks_requested
         && !args.receive.json
         && !args.quiet
         && let Some(notice) = plan.sandbox_notice(&spec)
     {
         print_note(&notice);
     }
+    // Prepare two warnings before `send` consumes the plan: about files next to the inputs that are
+    // not uploaded, and about an `--input` pattern that the shell has expanded.
     let (related_files, hint) = (
         (plan.ensemble.task_count() > 0).then(|| plan.ensemble.related_files()),
         hint_at_expanded_input(&spec, &plan.ensemble),
@@ -107,6 +110,7 @@ async fn send(
         Waiter::begin(client, &args.receive, args.wait.then_some(People::Caller)).await?;
     waiter.expect_submit(args, &plan).await?;
     waiter.run.submit(plan, &mut waiter.printer).await?;
+    // Return an error from this step only after printing the tasks that the master did accept.
     let submitted = waiter.run.complete_submit(&mut waiter.printer).await;
     let ranges = waiter.run.open_tasks();
     if !ranges.is_empty() {

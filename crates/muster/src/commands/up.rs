@@ -59,6 +59,7 @@ pub fn up(args: &UpArgs) -> Result<ExitCode, CommandError> {
             &args.given.0,
         )?);
     }
+    // "home" is the site name in a master's certificate.
     account::may_run(Role::Master, "home").map_err(ClusterError::MayNotRunMaster)?;
     Daemon::master(name)?.on_this_host()?;
     // An account that may not run a foreman starts only the master.
@@ -68,6 +69,7 @@ pub fn up(args: &UpArgs) -> Result<ExitCode, CommandError> {
         .transpose()?;
     let service_manager = Manager::find_persistent();
     prepare_catalog(name, service_manager)?;
+    // If this host was just restored from a backup, take over from the host that it replaces.
     print_steps(replace_host::finish(service_manager, name)?)?;
     let started = Daemon::master(name)?.start(service_manager, &["master", "--project", name])?;
     print_steps([Step::Daemon(started.clone())])?;
@@ -177,7 +179,8 @@ fn describe_next_steps(name: &str, not_ready: &[String], pool: Option<&Definitio
     text
 }
 
-/// How long to wait for the primary. Allows for a catalog election followed by a take-over.
+/// How long to wait for the primary master to answer. Long enough for the catalog to elect a
+/// leader, and then for a standby master to take over.
 const PRIMARY_TIMEOUT: Span = Span::secs(30);
 
 #[cfg(test)]

@@ -1,5 +1,8 @@
-//! A sample of every frame, for the golden-file tests. A schema is a numbered revision of a frame's
-//! payload format.
+//! A sample of every frame, for the tests that compare encodings with golden files. Most values
+//! are arbitrary.
+//!
+//! A *schema* is a numbered revision of a frame's payload format. `samples` returns the basic
+//! samples, and functions such as `schema_2_samples` cover what a later schema added.
 
 use std::sync::Arc;
 
@@ -201,7 +204,7 @@ pub fn path(text: &str) -> RelPath {
     RelPath::new(text).expect("a good path")
 }
 
-/// Frames that together use every variant of schema 2.
+/// Frames that together use every variant that schema 2 added.
 pub fn schema_2_samples() -> Vec<Frame> {
     let template = Arc::new(template_in_place());
     let mut task = body();
@@ -268,7 +271,7 @@ pub fn schema_2_samples() -> Vec<Frame> {
     ]
 }
 
-/// Frames that together use every variant of schema 3.
+/// Frames that together use every variant that schema 3 added.
 pub fn schema_3_samples() -> Vec<Frame> {
     let template = Arc::new(Template {
         start_interval: Some(Span::secs(2)),
@@ -319,7 +322,7 @@ pub fn schema_3_samples() -> Vec<Frame> {
     ]
 }
 
-/// Frames that together use every variant of schema 4.
+/// Frames that together use every variant that schema 4 added.
 pub fn schema_4_samples() -> Vec<Frame> {
     let kinds = [
         DependencyKind::Succeeded,
@@ -399,8 +402,9 @@ pub fn template_in_place() -> Template {
     }
 }
 
+/// Returns a failed result whose encoded list of outputs has several kinds of entry.
 fn schema_2_result(failure: Failure) -> Arc<RunResult> {
-    let first = run_result(Err(failure));
+    let base = run_result(Err(failure));
     let kinds = [
         EntryKind::Attributed(ATTRIBUTES),
         EntryKind::Packed,
@@ -408,7 +412,7 @@ fn schema_2_result(failure: Failure) -> Arc<RunResult> {
         EntryKind::Special,
         EntryKind::LowerLimit,
     ];
-    let output = &first.outputs[0];
+    let output = &base.outputs[0];
     let entries = kinds.map(|kind| OutputEntry {
         name: output.name.clone(),
         file: output.file,
@@ -421,7 +425,7 @@ fn schema_2_result(failure: Failure) -> Arc<RunResult> {
         dropped_files: list.dropped_files,
         lower_limits: list.lower_limits,
         list_layout: list.list_layout,
-        ..RunResult::clone(&first)
+        ..RunResult::clone(&base)
     })
 }
 

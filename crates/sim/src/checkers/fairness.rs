@@ -3,11 +3,13 @@
 //! A master *waits* while it has accepted tasks that have not started. While two or more masters
 //! wait, each is entitled to an equal share of the cores that these masters use in total.
 //!
-//! The time until a waiting master starts its next task is also bounded. Let a "round" be the run
-//! time of the longest task. Master A may fill all workers for one round, and then has used more
-//! than its share. Master B may now start tasks for one round to catch up, and B's last tasks take
-//! another round to finish. The same holds for every other master, so the bound on A's wait is two
-//! rounds per master, plus some slack.
+//! A waiting master must also start its next task within a time limit. Let a *round* be the run
+//! time of the longest task, plus the work that a worker may queue in advance. With N masters, the
+//! limit is 2 * N rounds, plus some slack.
+//!
+//! To see why, suppose that master A has filled all workers for one round, which is more than its
+//! share. Master B may now start tasks for one round to catch up, and B's last tasks take another
+//! round to finish. Every other master may delay A by two rounds in the same way.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +31,7 @@ pub struct FairnessChecker {
     counted_until: Time,
     /// How long a waiting master may go without any of its tasks starting.
     start_wait_max: Span,
-    /// The longest wait for a start while others ran tasks.
+    /// The longest time that any master has waited for a task to start.
     longest_wait: Span,
 }
 
@@ -38,24 +40,26 @@ struct MasterShare {
     /// The number of tasks that the master has accepted.
     accepted_tasks: u64,
     started: BTreeSet<TaskKey>,
+    /// The millicores that the master's running attempts use.
     cores_milli: u64,
-    /// Core time received during contention, in millicore-microseconds. `fair_core_time` is the fair
-    /// share in the same unit.
+    /// Core time received during contention, in millicore-microseconds.
     core_time: u128,
+    /// What `core_time` would be with exactly equal shares.
     fair_core_time: u128,
+    /// The total time for which this master and at least one other were both waiting.
     contention: Span,
     /// When the master began to wait for its next task start.
     waiting_since: Option<Time>,
 }
 
-/// The worst-case fairness measurements over all masters.
+/// The smallest share that any master received, together with the longest wait and contention.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct SmallestShare {
     /// The lowest ratio of core time received to fair share during contention.
     pub least_share: f64,
     /// The longest wait for a start.
     pub longest_wait: Span,
-    /// The length of the longest contention.
+    /// The longest total time for which one master contended with others.
     pub contention: Span,
 }
 
@@ -74,7 +78,6 @@ impl FairnessChecker {
     /// Creates a checker for masters whose runs take at most `longest_run` each.
     pub fn new(actors: &ActorsByRole, longest_run: Span) -> Self {
         let masters = actors.masters.iter();
-        // A round also includes the work that a worker may have queued in advance.
         let round = longest_run.0 + PREFETCH_MAX.0;
         Self {
             masters: masters

@@ -85,7 +85,8 @@ fn command_in(home: &Path, workload: &Workload, arguments: &str) -> Command {
 pub fn measure(workload: &Workload, program: Option<&Path>) -> Result<f64> {
     let tasks = match program {
         Some(_) => workload.tasks,
-        // Use more null tasks, because a short run would finish before the first full batch.
+        // Null tasks are so fast that a small run would end before dispatch reaches its full
+        // batch size.
         None => workload.tasks.max(NULL_TASKS_MIN),
     };
     let mut command = Command::new(&workload.muster);
@@ -99,7 +100,7 @@ pub fn measure(workload: &Workload, program: Option<&Path>) -> Result<f64> {
     parse_rate(&capture_stdout(&mut command)?)
 }
 
-/// The minimum number of null tasks, which takes about a second.
+/// The minimum number of null tasks. Running this many takes about a second.
 const NULL_TASKS_MIN: u64 = 200_000;
 
 /// Returns `tasks_per_s` from the output of the benchmark.

@@ -1,3 +1,6 @@
+//! Tests of `Record`, which collects the data for the demo's final report. The second argument of
+//! `Record::new` is the expected number of workers.
+
 use muster_proto::outcome::ResourceUsage;
 use muster_proto::wire::{LinkStatus, TaskCounts};
 use muster_proto::{Peer, Span};
@@ -14,6 +17,7 @@ fn changes_in_worker_count_are_recorded() {
     record.add_status(at_ms(700), status([("site-a", 2), ("site-b", 1)]));
     record.add_status(at_ms(900), status([("site-a", 2), ("site-b", 2)]));
     let timeline = record.timeline();
+    // Each pair is a time in seconds and the site's new number of workers.
     assert_eq!(timeline.sites[0].workers, [(0.1, 1), (0.3, 2)]);
     assert_eq!(timeline.sites[1].workers, [(0.3, 2), (0.7, 1), (0.9, 2)]);
     let events: Vec<_> = timeline
@@ -51,6 +55,8 @@ fn late_results_do_not_overlap_on_one_worker() {
         .iter()
         .map(|(start, end)| ((start * 10.0).round(), (end * 10.0).round()))
         .collect();
+    // Each pair is a start and an end, in tenths of a second. A run is assumed to start 300 ms (its
+    // run time) before its result arrives, but w1's second run cannot start before its first ends.
     assert_eq!(runs, [(2.0, 5.0), (5.0, 6.0), (3.0, 6.0)]);
     assert_eq!((record.received(), record.makespan()), (3, 0.5));
     assert_eq!(
@@ -82,6 +88,7 @@ fn counts_accumulate_across_master_restarts() {
         ),
         (16, 2, 0)
     );
+    // Epoch 2 is a restarted master, which counts from zero: 16 + 5 attempts, and 2 + 1 losses.
     record.add_status(at_ms(300), status_with(2, 5, 1));
     assert_eq!(
         (

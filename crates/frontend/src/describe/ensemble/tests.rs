@@ -1,5 +1,8 @@
 //! Tests for building an ensemble, the set of tasks that one command describes. Its *template*
 //! holds the settings and inputs that all tasks share.
+//!
+//! As in GNU Parallel, each argument after `:::` makes one task. `{}` stands for that argument, and
+//! `{.}` for the argument without its extension. `:::+` gives each task a second argument.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -57,6 +60,7 @@ fn paths_inside_the_current_directory_are_not_renamed() {
         ("./a", "./a", "a"),
         ("d//e/./a", "d//e/./a", "d/e/a"),
         ("-rf", "-rf", "-rf"),
+        // A path that may lead outside the current directory is reduced to its base name.
         ("/x/y.txt", "y.txt", "y.txt"),
         ("../y.txt", "y.txt", "y.txt"),
         ("d/../y.txt", "y.txt", "y.txt"),
@@ -100,16 +104,19 @@ fn file_argument_is_uploaded_under_its_sandbox_name() {
     let ensemble = ensemble(dir.path(), &line).expect("an ensemble");
     let mut input_files = InputFiles::default();
     let prepared = ensemble.tasks(&mut input_files, 0..10).expect("two tasks");
-    let [first, second] = &prepared.value[..] else {
+    let [file_task, text_task] = &prepared.value[..] else {
         panic!("two tasks")
     };
-    assert_eq!(inputs(first), [("a.dat", false)]);
-    assert_eq!(first.argv.iter().collect::<Vec<_>>(), ["sum", "<a.dat>"]);
-    assert_eq!(first.outputs[0].name.as_str(), "a.sum");
-    assert_eq!(first.inputs[0].file.bytes, 5);
-    assert_eq!(inputs(second), []);
+    assert_eq!(inputs(file_task), [("a.dat", false)]);
     assert_eq!(
-        second.argv.iter().collect::<Vec<_>>(),
+        file_task.argv.iter().collect::<Vec<_>>(),
+        ["sum", "<a.dat>"]
+    );
+    assert_eq!(file_task.outputs[0].name.as_str(), "a.sum");
+    assert_eq!(file_task.inputs[0].file.bytes, 5);
+    assert_eq!(inputs(text_task), []);
+    assert_eq!(
+        text_task.argv.iter().collect::<Vec<_>>(),
         ["sum", "<not a file>"]
     );
     let expected = Digest(*blake3::hash(b"alpha").as_bytes());
@@ -134,6 +141,7 @@ fn input_files_and_directories_can_be_renamed() {
         "--input",
         "@/set=data",
         "--input",
+        // A file has this exact name, so here `=` does not rename.
         "@/a=b",
         "--input",
         "@/{}.cfg=cfg",
@@ -178,6 +186,7 @@ fn files_with_the_same_base_name_do_not_collide() {
     for other in ["@/q/x", "@/r/x"] {
         let task = &tasks(other).expect("a task").value[0];
         let arguments: Vec<&str> = task.argv.iter().collect();
+        // The first file gets the base name, so the other file keeps its directory in its name.
         assert_eq!(arguments[1], "x");
         assert!(
             arguments[2].starts_with("../") && arguments[2].ends_with(&other[1..]),
@@ -300,7 +309,8 @@ fn pieces_and_urls_become_input_files() {
     let dir = tempfile::tempdir().expect("a directory");
     fs::write(dir.path().join("data"), "0123456789").expect("a file");
     let url_option = format!("get=file://{}/data", dir.path().display());
-    let line = |piece| {
+    // A piece is an inclusive byte range of a file, written `PATH:FIRST-LAST=NAME`.
+    let prepare = |piece| {
         let line = [
             "--piece",
             piece,
@@ -321,7 +331,7 @@ fn pieces_and_urls_become_input_files() {
         ))
     };
     let digest = |text: &str| Digest(*blake3::hash(text.as_bytes()).as_bytes());
-    let (shared, tasks) = line("@/data:{}-8=part").expect("pieces");
+    let (shared, tasks) = prepare("@/data:{}-8=part").expect("pieces");
     assert_eq!(shared[0].file.digest, digest("0123456789"));
     for (task, text) in tasks.iter().zip(["2345678", "45678"]) {
         assert_eq!(inputs(task), [("part", false)]);
@@ -331,7 +341,7 @@ fn pieces_and_urls_become_input_files() {
         ("@/data:{}-10", "ends before byte 10"),
         ("@/data:{}", "FIRST-LAST"),
     ] {
-        let error: EnsembleError = line(invalid).expect_err("no such piece");
+        let error: EnsembleError = prepare(invalid).expect_err("no such piece");
         assert!(error.to_string().contains(expected_message), "{error}");
     }
 }
@@ -404,7 +414,8 @@ fn files_named_by_a_script_or_option_are_uploaded_once() {
     };
     assert_eq!(names(&template.inputs), [a, spaced, reference]);
     let prepared = ensemble.tasks(&mut input_files, 0..2).expect("two tasks");
-    // An argument from another directory is also uploaded under its base name.
+    // `reference` is also the first task's argument. It lies outside the current directory, so that
+    // task also gets it under its base name. The second task's argument, `x`, is not a file.
     let per_task_inputs = prepared.value.iter().map(|task| names(&task.inputs));
     assert_eq!(Vec::from_iter(per_task_inputs), [vec!["ref.txt"], vec![]]);
 }

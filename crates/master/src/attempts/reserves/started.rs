@@ -1,8 +1,9 @@
-//! Accounts for what a site did with its reserve.
+//! Accounts for the tasks that a site started while the master was unreachable.
 //!
-//! A *reserve* is a set of waiting tasks, called *entries*, that the site may start while the
-//! master is unreachable. A started entry becomes an ordinary attempt, and an entry that the site
-//! lost counts as a lost attempt.
+//! To keep a site busy during an outage, the master gives the site's foreman (`child` in the code)
+//! a *reserve*: waiting tasks that it may start without a lease. Each *entry* of the reserve is one
+//! task, with an attempt number chosen in advance. When the site reports that it has started an
+//! entry, the master counts the entry as an ordinary attempt.
 
 use muster_proto::limits::AT_ONCE_MAX;
 use muster_proto::outcome::Loss;
@@ -109,9 +110,9 @@ impl Leases {
         if is_reserved {
             self.reserves.withdraw(state, task);
             let task_state = self.tasks.or_default(task);
-            // Count the attempt as started. If this run of the master (this epoch) created the
-            // entry, it counted the entry in `returned`, the attempts that never started, so undo
-            // that. If the entry is from before a restart, it has not been counted at all.
+            // A new entry is counted in `returned`, the attempts that never started, so undo that.
+            // A restart of the master (a new epoch) resets the counters, so an older entry is
+            // instead added to `site_runs`, the starts without a lease.
             if attempt.attempt_no.epoch == state.epoch {
                 task_state.returned = task_state.returned.saturating_sub(1);
             } else {
@@ -139,9 +140,9 @@ impl Attempts {
             return;
         }
         self.leases.reserves.last_result_at = Some(now);
-        // An immediate failure may be the site's fault, so grant no lease and let the task run
-        // again. For example, a site that lacks the program fails its whole reserve at once, and
-        // may reconnect before the other sites.
+        // An immediate failure may be the site's fault, unless similar tasks work on that host. For
+        // example, a site that lacks the program fails its whole reserve at once. Grant no lease
+        // in that case, so that the task runs again.
         let run_result = &*run.ran;
         let may_be_site_fault = run_result.result.is_err()
             && run_result.measured.wall < AT_ONCE_MAX

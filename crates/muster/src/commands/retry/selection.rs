@@ -29,7 +29,7 @@ use crate::task_list::TaskFilter;
 #[derive(Debug, Default)]
 pub struct RetrySelection {
     pub tasks: Records,
-    /// The entries of `tasks` that were not selected, but failed because of a selected task.
+    /// The entries of `tasks` that were added only because they depend on a selected task.
     pub failed_dependents: TaskSet,
     /// Whether the user selected the tasks by number.
     pub is_by_number: bool,
@@ -80,6 +80,7 @@ impl RetrySelection {
             );
         }
         let tasks = &mut selection.tasks;
+        // A selector such as `failed` leaves out the tasks that have already been retried.
         if filter.is_by_state() {
             tasks.retain(|task, record| {
                 record.retried_as.is_none() && !submitted_again.contains(task)
@@ -99,6 +100,7 @@ impl RetrySelection {
         if !selection.is_by_number {
             remove_superseded(client, tasks, records).await?;
         }
+        // The selector `failed` already includes the failed dependents.
         if filter.state() != Some(TaskState::Failed) && !tasks.is_empty() {
             selection.add_failed_dependents(client).await?;
         }
@@ -115,7 +117,7 @@ impl RetrySelection {
         filter: &TaskFilter,
         scope: &TaskSet,
     ) -> Result<(), CommandError> {
-        // The project's owner may retry other people's tasks, but must select them by number.
+        // `Role::User` has full rights. It may retry other people's tasks, but only by number.
         let includes_other_people = self.is_by_number && client.user().role == Role::User;
         let (mut others_tasks, mut tasks_without_record) = (TaskSet::default(), TaskSet::default());
         for entry in client.durable_states(scope).await?.unwrap_or_default() {
@@ -123,6 +125,7 @@ impl RetrySelection {
             // count as missing until their records arrive below.
             let may_be_selected = match (filter.state(), entry.state) {
                 (_, KnownState::Open) => false,
+                // The filter names no task state, but for example numbers or a category.
                 (None, _) => {
                     !filter.is_by_state()
                         && (filter.category().is_none() || entry.state != KnownState::Done)
@@ -217,8 +220,9 @@ async fn remove_superseded(
         resumed.ranges().flat_map(tasks_of),
         "not retried, because a later run has already submitted the same work",
     );
-    // A `maybe_replaced` task is skipped only because a retry could overwrite a later run's files.
-    // Skip its direct and indirect dependents too, because they would fail again.
+    // A task is `maybe_replaced` if a later run succeeded in the same directory. It was removed
+    // above, because a retry could overwrite that run's files. Remove its direct and indirect
+    // dependents too, because they would fail again without it.
     let mut dependents = TaskSet::default();
     tasks.retain(|task, record| {
         let is_dependent = prevented_by(record).is_some_and(|predecessor| {

@@ -1,5 +1,8 @@
-//! Rebuilds a master's state directory from the `CopyItem`s that a primary sends or a backup
-//! contains. All calls block.
+//! Rebuilds a master's state directory from the `CopyItem`s in a backup, or from those that the
+//! primary master sends to its standby. All calls block.
+//!
+//! The directory holds a journal of records, a store with the files that the records refer to, and
+//! an event log of text lines. A snapshot is a series of records that replaces the whole journal.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};
@@ -121,9 +124,8 @@ impl StateWriter {
         self.unsynced_files.clear();
         self.journal.commit().map_err(io::Error::other)?;
         self.journal.maintain();
-        // If this standby used to be the primary, its store still has segments (large files into
-        // which small files are packed). Compact them. After a failure, the next commit tries
-        // again.
+        // A primary packs small files into large segment files, which still need compacting after
+        // it becomes a standby. If compaction fails, the next commit tries again.
         self.store.compact(CompactionNeed::Periodic).ok();
         Ok(self.journal.durable())
     }
