@@ -66,7 +66,7 @@ pub(super) fn move_long_command_to_file(args: &mut [Cow<'_, [u8]>], dir: &Path) 
 fn sh_expands_escapes() -> bool {
     static EXPANDS: OnceLock<bool> = OnceLock::new();
     *EXPANDS.get_or_init(|| {
-        // Use an absolute path, because the probe runs without the task's restrictions.
+        // The probe runs without a task's restrictions, so do not let `PATH` choose the program.
         let mut probe = Command::new("/bin/sh");
         probe.args(["-c", r"echo '\t'"]).env_clear();
         let output = probe.stdin(Stdio::null()).output();

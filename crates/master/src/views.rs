@@ -1,13 +1,14 @@
 //! Answers queries: status, task lists, explanations and the demand for workers.
 //!
-//! This module owns the pending queries, the latest reports from children and pools, and the load
-//! samples. It only reads the rest of the master's state, so it journals nothing and never changes
-//! a task's stage.
+//! This module owns the pending queries, and the latest reports from children (workers and foremen)
+//! and from pools, which start workers. It only reads the rest of the master's state, so it
+//! journals nothing and never changes a task.
 //!
 //! - `history` holds the recent events of tasks, and `explain` shows them to the user.
 //! - `event_log` writes task starts, worker slots and pools to the event log.
 //! - `task_list` combines the finished tasks in that log with the unfinished tasks.
-//! - `task_states` answers from the durable state alone, because client exit codes depend on it.
+//! - `task_states` tells clients whether tasks have succeeded. It uses only the journaled state,
+//!   because a client's exit code depends on the answer.
 //! - `status` builds the status reply, and finds the child that has a task's live output.
 
 pub(crate) mod calling_tasks;
@@ -34,9 +35,10 @@ use crate::views::load_samples::ProjectActivity;
 pub(crate) struct Views {
     pub queries: UserQueries,
     pub pools: PoolTracker,
-    /// Whether to notify idle pools of new tasks. Real pools need this because they rarely poll
+    /// Whether to announce new tasks to idle pools. Real pools need this because they rarely poll
     /// when idle; simulated pools poll at a fixed rate.
     pub announces_demand: bool,
+    /// Detects the deadlock in which all running tasks wait for subtasks that they have submitted.
     pub calling_tasks: calling_tasks::CallingTasks,
     pub logged_slots: LoggedSlots,
     /// The children's activity reports. `None` if no view reads them, as in simulations.

@@ -1,4 +1,4 @@
-//! Runs an empty task at a site, to test the site or to fill its cache.
+//! Runs the command `true` at a site, to test the site or to load input files into its cache.
 
 use std::env;
 use std::process::Command;
@@ -8,8 +8,8 @@ use muster_proto::diagnostic::CommandError;
 
 use crate::args::MasterAddressArgs;
 
-/// Runs an empty task at a site. The inner result is the worker's name, or the reason why the task
-/// did not run there.
+/// Runs `true` as a task at `site`. The inner result is the worker's name, or the reason why the
+/// task did not run there.
 pub fn probe_site(
     site: &str,
     inputs: &[String],
@@ -41,6 +41,7 @@ pub fn probe_site(
     let field = |name: &str| outcome[name].as_str().unwrap_or_default().to_owned();
     Ok(match (output.status.success(), field("site") == site) {
         (true, true) => Ok(field("worker")),
+        // `--prefer` is not binding, and another site has run the task.
         (true, false) => Err("the site has no free worker".to_owned()),
         (false, _) => {
             let text = String::from_utf8_lossy(&output.stderr);

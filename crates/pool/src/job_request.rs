@@ -1,4 +1,7 @@
-//! Computes the resources and time limit that a pool's job requests from the batch system.
+//! Computes the resources and time limit that a pool requests for a batch job that runs a worker.
+//!
+//! Values that the user has set in the pool's `Definition` take precedence. The other values are
+//! derived from the waiting tasks.
 
 use muster_proto::Resources;
 use muster_proto::fit::WHOLE_GPU;
@@ -26,9 +29,9 @@ impl JobRequest {
         JobRequest::for_tasks(definition, &one_core, 1)
     }
 
-    /// Returns the request for a job that runs `concurrency` of these tasks at once, or more if
-    /// they share a GPU. Rounds up to whole cores and MiB, so that the worker offers exactly what
-    /// its job was granted.
+    /// Returns the request for a job that is expected to run `concurrency` of `tasks` at once.
+    /// Rounds up to whole cores and MiB, so that the worker offers exactly what its job was
+    /// granted.
     pub(crate) fn for_tasks(
         definition: &Definition,
         tasks: &WaitingTasks,
@@ -43,7 +46,7 @@ impl JobRequest {
             .min(tasks.count)
             .max(1);
         // A GPU job requests cores for all its concurrent tasks. Any other job requests cores for
-        // one task, and runs more tasks only if it is given more cores anyway.
+        // only one task, so it reaches `concurrency` only if it is given extra cores anyway.
         let tasks_needing_cores = if task.gpus > 0 {
             tasks_per_gpu.max(concurrency)
         } else {
@@ -122,7 +125,8 @@ impl JobRequest {
     }
 
     /// Returns three variants of this request, with time for 4, 2 and 1 times `needed_ms`. They are
-    /// meant for a task that is only known to run longer than `needed_ms`.
+    /// meant for a task that is only known to run longer than `needed_ms`. The pool uses the
+    /// longest variant that the batch system has not refused.
     pub(crate) fn with_longer_times(self, needed_ms: u64) -> [JobRequest; 3] {
         [4, 2, 1].map(|factor: u64| {
             let minutes = (needed_ms.saturating_mul(factor) + START_AND_EXIT_MS).div_ceil(60_000);

@@ -4,11 +4,11 @@ use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::outcome::Failure;
 pub use muster_proto::text::failure_text::{describe_failure, describe_outcome};
 
-/// Describes why a group of tasks failed, using the failure of the group's first task. `tasks` is
-/// the size of the group. A task counts as repaired if a retry has succeeded.
+/// Describes why a group of tasks failed. `tasks` is the size of the group, and its `first` record
+/// represents the whole group: `first.repaired` counts the tasks that succeeded when retried.
 ///
-/// If that failure names a dependency, the text starts with "for example", because the other tasks
-/// may have different dependencies.
+/// If the first task's failure names a dependency, the text says "for example", because the other
+/// tasks may have different dependencies.
 pub fn describe_group(first: &TaskRecord, tasks: u64) -> String {
     let reason = first
         .failure

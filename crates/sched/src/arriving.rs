@@ -59,8 +59,8 @@ struct ResultFetch<K> {
 
     /// How often the fetch has found the disk full since results were last deferred.
     disk_full_count: u8,
-    /// Whether `start` was called without a result, so that the file is wanted even if `waiting` is
-    /// empty.
+    /// Whether the file was also requested on its own, not as part of a result. It is then wanted
+    /// even if `waiting` is empty.
     is_wanted_without_result: bool,
     /// The results that wait for the file.
     waiting: BTreeSet<K>,
@@ -191,8 +191,8 @@ impl<K: Ord + Copy> ResultFetches<K> {
     /// Defers all results except the one with the fewest missing bytes, and returns the deferred
     /// results.
     ///
-    /// The exception is a result that was fetched alone and still found the disk full. It may never
-    /// fit, so if other results are already deferred, it goes to the back of their queue.
+    /// If only one result was being fetched, it has found the disk full on its own and may never
+    /// fit. It then goes to the back of the deferred queue, unless that queue is empty.
     pub fn defer(&mut self) -> Vec<K> {
         let mut missing_bytes: BTreeMap<K, u64> = BTreeMap::new();
         for fetch in self.fetches.values() {

@@ -1,5 +1,5 @@
-//! Builds the link list and the warnings for `muster status`. The IO driver later fills in each
-//! link's byte counts and round-trip time.
+//! Builds the list of network links and the notes (warnings) for `muster status`. The IO driver
+//! later fills in each link's byte counts and round-trip time.
 
 use muster_proto::limits::NOTES_PER_SITE_MAX;
 use muster_proto::reason::{HostFailure, NoteKind, OmittedItems};
@@ -84,8 +84,9 @@ pub fn host_notes(
     listed.map(NoteKind::HostFails).collect()
 }
 
-/// The maximum number of children that one kind of note lists by name. Disconnected and quarantined
-/// children each get half of a site's notes, less one note that counts the omitted children.
+/// The maximum number of notes of one kind that each name a worker, foreman or host. The kinds
+/// "disconnected" and "quarantined" each get half of a site's notes, and each needs one last note
+/// to say how many names were omitted.
 const NAMED_MAX: usize = NOTES_PER_SITE_MAX / 2 - 1;
 
 /// Describes the link to a parent.

@@ -43,13 +43,13 @@ pub enum RoleConfig {
     Master {
         /// The scheduler's random seed.
         seed: u64,
-        /// The master's ID, if its journal is new.
+        /// The ID for the master and its task queue. Used only if the journal is new.
         queue: MasterId,
         settings: OperatorSettings,
     },
     Foreman {
         rules: SiteRules,
-        /// How long the foreman waits for a disconnected child site.
+        /// How long the foreman waits for a site below it to reconnect.
         site_grace: SiteGrace,
         /// The foreman's site name. If `None`, the foreman does not tell its own site apart from
         /// the sites below it.
@@ -62,8 +62,10 @@ pub enum RoleConfig {
     Worker {
         name: String,
         host: String,
+        /// The worker's cores, memory, disk space and GPUs.
         shape: Resources,
         features: BTreeSet<String>,
+        /// Named resources that are counted in units, such as software licences.
         counted: Counted,
         /// How long after its start the worker may run tasks, if its batch job has a time limit.
         time_limit: Option<muster_proto::Span>,
@@ -96,7 +98,7 @@ pub struct OperatorSettings {
 }
 
 impl RoleConfig {
-    /// Returns how many bytes of files that no task currently needs the cache may keep.
+    /// Returns the cache's size limit. It applies to the files that no task currently needs.
     pub fn cache_bytes_max(&self) -> u64 {
         match self {
             RoleConfig::Foreman {
@@ -308,6 +310,7 @@ impl RoleStateMachine for RoleMachine {
         }
     }
 
+    /// Enables activity reports and the ledger, which accounts for core time.
     fn with_ledger(self) -> Self {
         match self {
             RoleMachine::Master(master) => {

@@ -1,5 +1,8 @@
-//! The wrapper that runs an `sbatch` job's script on a worker. It polls the job's spool directory
-//! for signal and requeue requests from commands such as `scancel`.
+//! The wrapper that runs a job script on a worker.
+//!
+//! Muster's own `sbatch` command submits each job as a task that runs this wrapper. Commands such
+//! as `scancel` write their signal and requeue requests to the job's spool directory on a shared
+//! file system, and the wrapper polls for them.
 //!
 //! The worker, not the wrapper, enforces limits, signals all processes of a cancelled job, and
 //! kills any processes that the script leaves behind.
@@ -28,8 +31,9 @@ use crate::spool::{ControlRequest, Run, SpooledJob};
 /// The name of the subcommand that runs the wrapper.
 pub const NAME: &str = "batch";
 
-/// How a script ended. The wrapper writes this value to standard error instead of just exiting with
-/// the script's code, because the master would requeue a task that exits with `EXIT_CODE_RESTART`.
+/// How a script ended. After a failure, the wrapper writes this value to standard error, because
+/// its own exit code cannot express every case. For example, if it passed on a script's
+/// `EXIT_CODE_RESTART`, the master would requeue the task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ScriptEnd {
     Exit(i32),
@@ -162,27 +166,22 @@ async fn supervise_script(
         signal(SignalKind::child())?,
     );
     let clock = Clock::start();
-    // The signal that `--signal` requests before the time limit, as (due time, request).
-    let mut time_limit_signal =
-        job.warning
-            .zip(job.limit_minutes)
-            .map(|(time_limit_signal, minutes)| {
-                let request = if time_limit_signal.is_for_script {
-                    ControlRequest::SignalScript(time_limit_signal.signal)
-                } else {
-                    ControlRequest::SignalSteps(time_limit_signal.signal, None)
-                };
-                // Wait at least one second, so that the script can install its signal handler.
-                (
-                    clock.now()
-                        + Span::secs(
-                            (60 * minutes)
-                                .saturating_sub(time_limit_signal.before_s)
-                                .max(1),
-                        ),
-                    request,
-                )
-            });
+    // The warning signal that `--signal` requests before the time limit, as (due time, request).
+    let mut time_limit_signal = job
+        .warning
+        .zip(job.limit_minutes)
+        .map(|(warning, minutes)| {
+            let request = if warning.is_for_script {
+                ControlRequest::SignalScript(warning.signal)
+            } else {
+                ControlRequest::SignalSteps(warning.signal, None)
+            };
+            // Wait at least one second, so that the script can install its signal handler.
+            (
+                clock.now() + Span::secs((60 * minutes).saturating_sub(warning.before_s).max(1)),
+                request,
+            )
+        });
     let (mut handled_count, mut requeue_at) = (0, None);
     loop {
         let (status, requests) = (script.try_wait()?, spooled_job.requests());
@@ -229,8 +228,8 @@ fn send_signal(request: ControlRequest, script_pid: u32, spooled_job: &SpooledJo
 
 /// Sends a signal to a process group. Does nothing if the group has exited.
 pub fn signal_group(group: u32, signal: i32) {
-    // Skip groups 0 and 1, because `kill` treats 0 as the caller's own group and -1 as all
-    // processes.
+    // `kill` takes a group as a negated number. Skip groups 0 and 1, because 0 would mean the
+    // caller's own group and -1 all processes.
     if let Ok(group @ 2..) = i32::try_from(group) {
         kill(-group, signal);
     }

@@ -60,7 +60,7 @@ pub fn digest(n: u8) -> Digest {
     Digest([n; 32])
 }
 
-/// Returns a file of ten bytes.
+/// Returns sample file number `n`, which has ten bytes.
 pub fn file(n: u8) -> FileRef {
     let digest = digest(n);
     FileRef { digest, bytes: 10 }
@@ -160,7 +160,8 @@ pub fn ran_with_measurements() -> Arc<RunResult> {
 }
 
 /// Returns an inventory, the frame in which a worker or foreman lists its attempts after a
-/// reconnect. Each attempt in `held` uses one core and belongs to [`MASTER`].
+/// reconnect. Each attempt in `held` uses one core and belongs to [`MASTER`]. `settled` means that
+/// the list is complete, so that the parent may treat unlisted attempts as lost.
 pub fn inventory(held: &[TaskAttempt], settled: bool) -> Inventory {
     let held = held.iter().map(|held| HeldAttempt {
         basis: muster_proto::task::Basis::default(),
@@ -245,6 +246,7 @@ pub fn usage_row() -> UsageRow {
             pool: None,
         },
         hour: 500_000,
+        // Four cores and half a GPU for one minute.
         usage: Usage::of(muster_proto::Span::secs(60), 4_000, 500),
     }
 }

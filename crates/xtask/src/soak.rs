@@ -116,8 +116,8 @@ fn run_steps(
 }
 
 /// Runs an optimised simulator with random faults from `profile`, once for each of `seeds` seeds.
-/// For the `default` profile with enough seeds, also checks that every allowed pair of task
-/// features has occurred.
+/// For the `default` profile with enough seeds, also checks that every two compatible features of
+/// Muster were used together by at least one task.
 fn run_chaos(steps: &mut StepRunner, profile: &str, seeds: u64) -> Result<(), EarlyEnd> {
     let mut command = cargo::command(&["run", "--profile", suite::OPTIMISED_PROFILE]);
     command.args(["--package", suite::SIMULATOR, "--example", "chaos", "--"]);

@@ -1,15 +1,16 @@
-//! Snapshots of the working directory of an `--in-place` run, including hidden files.
+//! Snapshots of the user's directory, in which the tasks of an `--in-place` run work directly.
 //!
-//! Muster cannot see which files a program opens. With a snapshot from the start of a run and the
-//! differences at its end, a resume can at least list the files that have changed. No file is read:
-//! a snapshot holds a *stamp* for each file, a hash of its size and modification time.
+//! Muster cannot see which files such a task opens. When the user resumes the run, Muster can at
+//! least list the files that have changed. For this, it takes a snapshot when the run starts, and
+//! notes the differences when the run ends. A snapshot holds no contents, only a *stamp* for each
+//! file, including hidden files: a hash of its size and modification time.
 //!
-//! The initial snapshots are large and rarely needed, so they are stored separately, in
-//! `records/snapshots/RUN`. The differences are in the run's record.
+//! The differences go into the run's record. Snapshots are large and rarely needed, so they have
+//! their own file, `records/snapshots/RUN`.
 //!
-//! The original submit and each retry of a run (each a `RunPart`) have their own snapshot in that
-//! file. Every line is tagged with `read_at`: the start time of the retry, or `None` for the
-//! original submit.
+//! Each `RunPart` (the original submit or a retry) has its own snapshot in that file. To tell them
+//! apart, every line is tagged with `read_at`: the time when the retry reread the tasks' inputs, or
+//! `None` for the original submit.
 
 use std::collections::BTreeSet;
 use std::fs::{self, Metadata};
@@ -30,7 +31,7 @@ use crate::receive::result_places::FileTime;
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DirectoryChanges {
-    /// The start time of the retry, or `None` for the original run.
+    /// When the retry reread the inputs, or `None` for the original submit.
     pub read_at: Option<FileTime>,
     /// Files that did not exist at the start.
     pub added: Listing,

@@ -76,16 +76,17 @@ impl Explainer<'_> {
     /// Describes the resources that a task gets (its allocation), if they differ from those that
     /// the user requested.
     fn explain_allocation(&self, task: TaskId) -> Option<Explanation> {
-        let submitted = self.state.open.get(&task)?.template;
+        let template_id = self.state.open.get(&task)?.template;
         // The user's request is in the task's template (its shared settings). To adjust the
         // request, the master makes a copy of the template, called a variant. A task has its own
-        // variant if its request was raised. Otherwise it uses the one for first attempts.
+        // variant if its request was raised. Otherwise it uses the variant, if any, with which the
+        // template's tasks make their first attempt.
         let task_variant = self.leases.tasks().variant_of(task);
         let variant =
-            task_variant.unwrap_or_else(|| self.queues.variants.for_first_attempt(submitted));
+            task_variant.unwrap_or_else(|| self.queues.variants.for_first_attempt(template_id));
         let variant = self.queues.variants.get(variant)?;
         let (submitted, _) = self.state.task_with_template(task)?;
-        // This variant only adjusts the required time, so the allocation is as submitted.
+        // There is nothing to report if the variant only adjusts the required time.
         if variant.time_need.is_some() && variant.resources == submitted.resources {
             return None;
         }
@@ -153,6 +154,7 @@ impl Explainer<'_> {
                     let failure = self.leases.writes.blocking_failure(task, &first.place.site);
                     return CurrentState::Storing(first.place.clone(), failure);
                 }
+                // A result stays unconfirmed until the master has accepted its predecessor's.
                 match self.state.awaited_task(task) {
                     Some(predecessor) => CurrentState::Unconfirmed { child, predecessor },
                     None => CurrentState::Arriving {
@@ -201,9 +203,11 @@ impl Explainer<'_> {
         {
             return Some(WaitCause::Restart(recovery.restart_status(now)));
         }
+        // A task is delayed if it asked to be restarted without having changed its checkpoint.
         if self.queues.back_offs().is_delayed(task) {
             return Some(WaitCause::CheckpointUnchanged);
         }
+        // Suspects are tasks whose workers were lost while running them. They run one at a time.
         self.queues
             .suspects()
             .is_held_back(task)
@@ -217,6 +221,7 @@ impl Explainer<'_> {
         let total = self.leases.sched.project_resources();
         let (project_needs, worker_needs) = template.counted.split_by(total);
         let reason = self.leases.sched.explain_wait(self.state.key(task))?;
+        // If a task is stuck after exhausting a batch job's memory or time, it needs a larger job.
         if let Some(job) = self
             .queues
             .job_ends
@@ -268,6 +273,7 @@ impl Explainer<'_> {
             WaitReason::FasterSite => WaitCause::FasterSite,
             WaitReason::NoTime => WaitCause::NoTime,
             WaitReason::AtLimit { most } => WaitCause::AtLimit { most },
+            // The task is next in the queue, but no suitable child is free.
             WaitReason::NoRoom => match self.queues.too_large().needed_bytes(task) {
                 Some(bytes) => WaitCause::NoDiskSpace { bytes },
                 None => WaitCause::Next,

@@ -2,9 +2,12 @@
 //! `attempt_no(2, 1)` is a task's first attempt after the first restart. `template(n)` returns the
 //! settings for tasks with `n` retries.
 //!
-//! A *lessee* is a child (a worker or foreman) that may hold leases. The restarted master waits for
-//! each lessee's *inventory*, the list of attempts that it still holds, which `list_held` sends. If
-//! a foreman stays away for `FOREMAN_GRACE`, a `Cleared` record says that it is no longer a lessee.
+//! Tasks may still be running at a *lessee*: a child (worker or foreman) to which the master has
+//! leased tasks. So before leasing old tasks again, the master waits for each lessee's *inventory*,
+//! the list of attempts that it still holds. The tests send it with `list_held`. After
+//! `FOREMAN_GRACE`, the master gives up on an absent foreman and journals a `Cleared` record.
+//!
+//! Prefixes such as `m7_` name the tested guarantee in `docs/reference/guarantees.md`.
 
 use muster_master::MasterEvent;
 use muster_proto::limits::FOREMAN_GRACE;
@@ -123,6 +126,7 @@ fn an_expired_child_that_came_back_with_work_is_awaited_again() {
     harness.list_held(foreman, &[attempt]);
     let mut harness = harness.restart();
     let worker = harness.add_worker("w1", 8);
+    // The master waits for f1's inventory again.
     assert_eq!(harness.take_assigned(worker), []);
 }
 
@@ -228,13 +232,14 @@ fn an_outcome_survives_restarts_and_is_made_once() {
 fn batch_job_outcome_counts_as_delivered_after_a_crash() {
     let mut harness = Harness::new();
     let mut job = template(0);
+    // Mark the task as submitted with `sbatch`. No client waits for the outcome of such a task.
     job.batch_job = Some("{}".to_owned());
     harness.submit_tasks(job, 1);
     let worker = harness.add_worker("w1", 1);
     let attempt = harness.take_assigned(worker)[0];
     harness.succeed(worker, attempt);
 
-    // The crash loses all records after the outcome (`Accounted`), including that of its delivery.
+    // The crash loses all records after the outcome (`Accounted`).
     while !matches!(
         harness.journal.last(),
         Some(muster_master::MasterEvent::Accounted(_))
@@ -263,6 +268,7 @@ fn m11_task_numbers_lost_in_a_crash_do_not_keep_their_submitter() {
     let mut harness = harness.restart();
     harness.submit_tasks(template(0), 1);
 
+    // The new task reuses number 1. It belongs to the project's owner (`None`), not to carol.
     assert_eq!(
         harness
             .master
@@ -285,6 +291,8 @@ fn an_adopted_attempt_that_lacks_an_input_is_repeated() {
 
     harness.fail_without_input(worker, attempt);
 
+    // The task has no retries, but does not fail: an attempt from before the restart may have
+    // lacked a file that a new attempt does not need.
     assert!(harness.outcomes().is_empty());
 }
 
@@ -293,14 +301,14 @@ fn repeated_report_of_an_old_failure_uses_no_retry() {
     let mut harness = Harness::new();
     harness.submit_tasks(crate::harness::template(2), 1);
     let worker = harness.add_worker("w1", 1);
-    let first = harness.take_assigned(worker)[0];
-    harness.fail(worker, first);
-    let second = harness.take_assigned(worker)[0];
-    harness.fail(worker, second);
+    let first_attempt = harness.take_assigned(worker)[0];
+    harness.fail(worker, first_attempt);
+    let second_attempt = harness.take_assigned(worker)[0];
+    harness.fail(worker, second_attempt);
     let mut harness = harness.restart();
 
     let foreman = harness.connect(&peer(Role::Foreman, "f1"));
-    harness.fail(foreman, first);
+    harness.fail(foreman, first_attempt);
 
     assert_eq!(
         harness.counts().accounted,

@@ -1,7 +1,7 @@
 //! Maps the dashboard's URLs to pages, and requests the data for each page.
 //!
-//! The data comes from followers. A follower polls one project's master, or the catalog, and keeps
-//! the latest answers.
+//! The data comes from followers. A follower polls one project's master, or the catalog (the
+//! service that lists all projects), and keeps the latest answers.
 
 use std::cell::{Ref, RefCell};
 use std::collections::BTreeMap;
@@ -27,7 +27,7 @@ use crate::{CatalogFollower, ProjectFollower};
 /// The projects and the catalog that a server shows.
 #[derive(Debug)]
 pub struct ServedProjects {
-    /// The project served at `/`. If there is none, `/` shows the federation.
+    /// The project served at `/`. If there is none, `/` is the federation page with all projects.
     home: Option<Rc<ProjectFollower>>,
     catalog: Option<(Rc<CatalogFollower>, MasterLocation)>,
     /// The catalog's other projects, each with a handle to the Tokio task that polls it.
@@ -45,8 +45,8 @@ pub(super) struct Page {
 }
 
 impl ServedProjects {
-    /// Serves a project, a catalog, or both. To connect to a project from the catalog, the server
-    /// copies the `MasterLocation` and replaces its project name. Needs a `LocalSet`.
+    /// Serves a project, a catalog, or both. The `MasterLocation` is a template for connecting to
+    /// the catalog's projects: only its project name is replaced. Must run in a Tokio `LocalSet`.
     pub fn new(
         home: Option<ProjectFollower>,
         catalog: Option<(CatalogFollower, MasterLocation)>,
@@ -165,11 +165,11 @@ impl ServedProjects {
         let catalog_projects = &catalog.view().projects;
         self.other_projects
             .borrow_mut()
-            .retain(|name, (follower, task)| {
+            .retain(|name, (follower, poller)| {
                 let keep =
                     catalog_projects.contains(name) || follower.project().phases().open() > 0;
                 if !keep {
-                    task.abort();
+                    poller.abort();
                 }
                 keep
             });

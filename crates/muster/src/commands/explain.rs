@@ -59,6 +59,7 @@ pub fn explain(args: &ExplainArgs) -> Result<ExitCode, CommandError> {
             format!("{digest}\n{}", to_text(&lines))
         }
         Subject::Tasks => {
+            // For `--run` or a local run, answer from the run's record instead of asking a master.
             if let Some((run, entry)) = args.run.find(&args.subject, &master)? {
                 let outcome = entry.failure.as_deref().unwrap_or("done");
                 let outcome = format!(
@@ -125,7 +126,7 @@ async fn explain_tasks(client: &Client, ranges: &[TaskRange]) -> Result<String, 
     {
         return explain_records(client, ranges).await;
     }
-    // The master cannot list task records, so use the last line of each task's history.
+    // This master cannot list task records, so use the last line of each task's history.
     let submitted = client.status().await?.tasks.submitted;
     let tasks = ranges
         .iter()

@@ -131,11 +131,11 @@ pub struct RunArgs {
     keep: bool,
 }
 
-/// Plans the tasks and runs them. A resume skips the *kept* tasks, whose earlier results still
-/// count.
+/// Plans the tasks and runs them. When resuming an earlier run, it skips the *kept* tasks: the
+/// tasks whose earlier results are kept.
 pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
-    // With `--in-place`, workers recognise this directory by a marker file. Tasks at a running
-    // master outlive this command and may be retried, so their marker must outlive the command too.
+    // With `--in-place`, tasks run in this directory, which workers recognise by a marker file.
+    // Unless the master is embedded, tasks can run after this command exits, so the marker stays.
     let lifetime = if args.is_embedded() {
         MarkerLifetime::Command
     } else {
@@ -172,10 +172,11 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
     if plan.ensemble.task_count() == 0 {
         // The resume skips every task. Record the skipped tasks anyway, so that a later `--after
         // here` (the latest tasks from this directory) finds them.
-        if let Some(mut selection) = plan.skipped_tasks_as_submit() {
+        if let Some(mut skipped) = plan.skipped_tasks_as_submit() {
             master.with_client(async |client| {
+                // `write` needs the master's ID and task numbering, which this request fetches.
                 client.numbering().await?;
-                selection.write(client)
+                skipped.write(client)
             })?;
         }
         if !args.quiet {
@@ -257,7 +258,7 @@ async fn execute(
         summary::print_summary(args, *completion, &printer, kept_tasks);
         report_kept(kept_tasks, completion.exit_code(&printer))
     });
-    // Report `--in-place` tasks of which two attempts wrote to the directory at the same time.
+    // Report overlaps: two attempts at one `--in-place` task wrote to the directory at once.
     if let Some(code @ (ExitCode::Success | ExitCode::Failed)) = exit
         && args.tasks.in_place
     {
@@ -312,6 +313,7 @@ impl RunArgs {
         };
         let mut spec = self.tasks.spec(hosts, in_place);
         spec.settings.policy.wall_max = self.timeout.or(spec.settings.policy.wall_max);
+        // An allocation is the multi-node batch job in which `--all-nodes` runs.
         if self.allocation().is_some() {
             self.adapt_to_nodes(&mut spec.settings);
         }
@@ -343,11 +345,13 @@ impl RunArgs {
                 ..RunStart::now(Some(&job_log.path))
             },
         )?;
+        // The report is Muster's own file, so a resume must not list it as changed.
         plan.start.own_files.extend(
             self.report
                 .as_ref()
                 .map(|path| plan.start.recorded_path(path)),
         );
+        // A table is a file with one row of arguments per task.
         plan.start.table =
             (self.tasks.has_table() && !self.is_embedded()).then(|| table_digest(&plan.ensemble));
         print_warnings(warn_of_late_option::<RunArgs>(spec));

@@ -114,7 +114,8 @@ impl Handler for HtCondor {
         vec![line]
     }
 
-    /// Determines which resources the user's submit options already specify.
+    /// Determines which resources the user's submit options already fix. The pool does not request
+    /// these resources itself.
     fn job_shape(&self, definition: &Definition) -> JobShape {
         let (cores, gpus) = (
             user_setting(definition, "requestcpus"),
@@ -124,7 +125,7 @@ impl Handler for HtCondor {
             fixes_cores: cores.is_some(),
             fixes_memory: user_setting(definition, "requestmemory").is_some(),
             fixes_gpus: gpus.is_some(),
-            // The pool never requests a time limit from HTCondor.
+            // Treat the time as fixed, so that the pool never requests a time limit from HTCondor.
             fixes_time: true,
             cores: cores.and_then(|count| count.parse().ok()),
             gpus: gpus.and_then(|count| count.parse().ok()),
@@ -132,10 +133,13 @@ impl Handler for HtCondor {
         }
     }
 
+    /// A worker can find out which resources HTCondor has granted to its job.
     fn reports_grant(&self) -> bool {
         true
     }
 
+    /// Returns the environment variables that the user's options set, or `None` if the options
+    /// already pass on the environment with `getenv`.
     fn exported_names<'a>(&self, definition: &'a Definition) -> Option<Vec<&'a str>> {
         if user_setting(definition, "getenv").is_some() {
             return None;
@@ -154,7 +158,7 @@ impl Handler for HtCondor {
         &[(&["-queue"], ARRAY_REASON)]
     }
 
-    /// Returns the paths of the executable and the identity file after the file transfer.
+    /// Returns the paths of Muster's executable and the worker's credentials inside the job.
     fn own_files(&self, _version: &str) -> Option<(String, String)> {
         Some(("./muster".to_owned(), "identity".to_owned()))
     }

@@ -1,8 +1,8 @@
 //! Formats the reasons why a task is waiting.
 //!
-//! Each message is a clause that follows "t7 waits: " in `muster explain`, or "3 tasks such as t7:
-//! " in `muster status`. Older clients match some of these phrases, so check
-//! [`crate::legacy::sentences`] before rewording.
+//! Each message completes a line that starts with "t7 waits:" in `muster explain`, or with
+//! "3 tasks such as t7:" in `muster status`. Older clients search the messages for certain phrases,
+//! so check [`crate::legacy::sentences`] before rewording.
 
 use std::fmt::{self, Display, Formatter};
 

@@ -1,7 +1,7 @@
-//! The current activity that workers and sites report to their parents.
+//! The current activity that children (workers and foremen) report to their parents.
 //!
-//! A `Load` counts the active tasks of one master at one site. A task is staging while its files
-//! are being transferred.
+//! A worker lists its tasks that are running or *staging* (transferring files). A foreman sends
+//! only totals for each site.
 
 use serde::{Deserialize, Serialize};
 
@@ -34,7 +34,7 @@ pub struct WorkerActivity {
     pub tasks: Vec<ActiveTask>,
     /// The id of the worker's batch job; empty if it has none.
     pub batch_job: String,
-    /// The total size of the input copies kept in the worker's slots.
+    /// The total size of the copies of input files that the worker keeps for later tasks to reuse.
     pub copies_bytes: u64,
     /// The worker's release; empty before 0.4.0.
     pub release: String,
@@ -54,7 +54,7 @@ tagged_fields!(WorkerActivity {
     ignorable: [copies_bytes, release, stalled_disks, costs, unoffered_cores],
 });
 
-/// A task that runs or is staged at a worker.
+/// A task that is running or staging at a worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ActiveTask {
     /// The task and its master.
@@ -84,9 +84,9 @@ pub struct SiteActivity {
     pub used_gpus_milli: u64,
     /// The tasks of each master, sorted by master.
     pub loads: Vec<(MasterId, Load)>,
-    /// The pools that start no workers, because an operator has paused them.
+    /// The worker pools that an operator has paused.
     pub paused_pools: Vec<String>,
-    /// Whether the link to the site is down.
+    /// Whether the site is silent because its link is down.
     pub is_silent: bool,
     /// Whether the number of running tasks is estimated from slots, because a worker or foreman
     /// runs an earlier release.

@@ -1,5 +1,5 @@
-//! Sample frames for writing outputs to a site's storage, and a test of the `SITE:NAME/PATH`
-//! destination syntax.
+//! Sample frames for writing outputs to a site's storage, and a test of their destination type,
+//! `DataPlace`. For example, `nd:results/x` is the path `x` in the storage `results` at site `nd`.
 
 use muster_proto::task::{DataPlace, FileRef};
 use muster_proto::wire::{

@@ -12,7 +12,8 @@ use super::{
 pub struct ScoreMatrix {
     /// `[width, height]`: the lengths of the reads. The matrix also has a border row and column.
     size: [usize; 2],
-    /// Each cell's `(score, step that led to the cell)`, in row-major order.
+    /// Each cell's `(score, step that led to the cell)`, in row-major order. A step advances in
+    /// the `First` read, the `Second` read, or `Both`.
     cells: Vec<(i32, AlignmentStep)>,
 }
 
@@ -31,7 +32,8 @@ impl ScoreMatrix {
         for j in 0..=height {
             matrix.set(0, j, 0, AlignmentStep::Second);
         }
-        // A band is a diagonal strip of cells. Very low scores on both sides keep alignments in it.
+        // `Band` computes only a diagonal strip of cells. Give the cells next to the strip a very
+        // low score, so that no alignment leaves the strip.
         if let Method::Band {
             offset,
             width: band_radius,
@@ -108,6 +110,8 @@ impl ScoreMatrix {
     pub fn best(&self, reads: [&[u8]; 2], method: Method) -> Alignment {
         let (end, score) = match method {
             Method::Parts => self.best_local_end(),
+            // These methods look for an overlap: the end of one read matches the start of the
+            // other. An overlap therefore ends in the last column or the last row.
             Method::Ends { .. } | Method::Band { .. } => {
                 let last_column_score = |j| self.get(self.size[0], j).0;
                 let last_row_score = |i| self.get(i, self.size[1]).0;

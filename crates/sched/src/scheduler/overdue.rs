@@ -1,14 +1,17 @@
-//! Finds overdue leases: tasks that another site would finish much sooner. Moving them keeps a slow
-//! site from holding up the work (guarantee S4).
+//! Keeps a slow site from holding up the work (guarantee S4).
 //!
-//! A lease is a task that was handed to a child (worker or foreman). To recall a task is to ask the
-//! child to return it. A fetch is the download of one lease's inputs. A class is a queue of tasks
-//! with equal requirements. A pool starts workers as batch jobs or over ssh.
+//! A task that is leased to a child (worker or foreman) is *overdue* if another site would finish
+//! it much sooner. For example, its inputs need another hour over a slow link, while another site
+//! already has them. What happens depends on how far the task has got:
 //!
-//! | the task | what happens |
-//! |---|---|
-//! | waits for its inputs | It counts as demand for the pools of other sites, and is recalled when one has a slot. |
-//! | runs on slow CPUs, or its result is being uploaded | It gets a copy at another site, if it was submitted with `--speculate`. |
+//! - If it is still downloading its inputs (a `Fetch`), it is *recalled* once a better site has a
+//!   free slot: the child is asked to give it back. Until then, the worker pools of other sites may
+//!   start a worker for it.
+//! - If it runs on slow CPUs, or its result is being uploaded, a copy of it starts at another site.
+//!   This requires `--speculate`.
+//!
+//! Tasks, children, sites and classes (groups of tasks with equal requirements) are all identified
+//! by `u32` numbers.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,8 +48,8 @@ impl SearchTimer {
         self.due.is_none()
     }
 
-    /// Schedules the next search. Older work is checked less often: if it began (`since`) 160 s
-    /// ago, the next search is in 10 s.
+    /// Schedules the next search. `since` is when the newest download, run or upload began. The
+    /// delay is a sixteenth of its age, so that long-lasting work is checked less often.
     fn repeat(&mut self, now: Time, since: Option<Time>) {
         self.due = since.map(|since| now + Span(now.since(since).0 / 16).max(SEARCH_INTERVAL));
     }
@@ -62,7 +65,8 @@ struct MovedDownloads {
     added: BTreeMap<Option<u32>, (BTreeSet<Digest>, u64)>,
 }
 
-/// A started task, and the time until its result is expected.
+/// A running or uploading task whose result may be late. The run or upload began at `since`, and
+/// is expected to take `remaining` longer.
 struct LateResult {
     key: TaskKey,
     class: u32,
@@ -208,6 +212,8 @@ impl Scheduler {
                     .remaining(self.now, upload.bytes),
             }
         }));
+        // These classes have running attempts that are watched for stragglers. An attempt is late
+        // once it has run for `fast_abort_percent` of the typical run time.
         for &class in &self.watched_classes {
             let spec = &self.classes.get(class).spec;
             let Some(percent) = spec
@@ -270,7 +276,8 @@ impl Scheduler {
     }
 
     /// Returns whether a task may be recalled. The task must have waited for `MOVE_THRESHOLD`. It
-    /// is not taken from a paused child, or from the user's first choice (preference 0).
+    /// is not taken from a paused child, or from the first host or site in the user's `--prefer`
+    /// list (preference 0).
     fn may_recall_fetch(&self, task: u32) -> bool {
         let (entry, fetch) = (self.tasks.get(task), &self.estimates.fetches[&task]);
         let preferred = &self.classes.get(entry.class).spec.policy.preferred;

@@ -14,7 +14,7 @@ use muster_proto::logs::task_record::{TaskRecord, TaskState};
 pub(super) struct Steps(BTreeMap<TaskId, Vec<TaskId>>);
 
 impl Steps {
-    /// Finds the steps. `tasks` must be in order, each with the time of its submit.
+    /// Finds the steps. `tasks` must be ordered by task ID, each with its submit time in ms.
     pub fn find<'a>(tasks: impl ExactSizeIterator<Item = (&'a TaskRecord, Option<u64>)>) -> Steps {
         let dependencies_per_task = (DEPENDENCIES_MAX / tasks.len().max(1)).max(1);
         // `successes` holds `(end time, task)` for the successful tasks of the current step.

@@ -1,5 +1,7 @@
-//! Holds the trust list: the federation's trusted authorities and revoked keys. A newer list is
-//! accepted from any peer, because the authority signs and numbers each list.
+//! Holds the trust list: the federation's trusted certificate authorities and revoked keys.
+//!
+//! A key rotation adds a new authority, so there can be several. The newest authority signs and
+//! numbers each version of the list, which makes it safe to accept a newer version from any peer.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -84,7 +86,7 @@ impl TrustedKeys {
             authorities: current
                 .authorities
                 .iter()
-                .map(|current| current.to_vec())
+                .map(|authority| authority.to_vec())
                 .collect(),
             revoked: Vec::new(),
         })
@@ -156,7 +158,7 @@ impl TrustedKeys {
         true
     }
 
-    /// Writes the newest list into `dir`, if there is one.
+    /// Writes the newest list into `dir`. Does nothing if there is no signed list yet.
     pub(super) fn save_in(&self, dir: &Path) -> Result<(), IdentityError> {
         self.signed().map_or(Ok(()), |signed| save(dir, &signed))
     }
@@ -288,7 +290,7 @@ impl TrustSnapshot {
             }
         }
         // The last successor must have signed the list. A list from before the first rotation has
-        // no successors.
+        // no successors, and may be signed by any trusted authority.
         let newest = signed.successors.last();
         let newest = newest.map(|next| CertificateDer::from(next.certificate.clone()));
         let mut signers = trusted

@@ -1,9 +1,9 @@
 //! Tests of the worker's link to its parent: reconnecting, resending results, and draining. On each
 //! new link, the worker sends an *offer* of its resources and an *inventory* of its attempts.
 //!
-//! `first(n)` is the first attempt at task `n`. `template(cores, files)` requests that many of the
-//! worker's four cores and the numbered sample inputs. `summarize_reports` returns the pair
-//! (finished attempts, lost attempts).
+//! `first(n)` is the first attempt at task `n`. The worker gives each attempt that it starts the
+//! next `RunId`. It has four cores, and `template(1, &[7])` describes tasks that need one core and
+//! sample file 7. `summarize_reports` returns the pair (finished attempts, lost attempts).
 
 use muster_proto::machine::{FetchResult, Input};
 use muster_proto::outcome::{Loss, ReturnedFile};
@@ -87,6 +87,7 @@ fn a_result_is_sent_on_every_new_link_until_it_is_acknowledged() {
     let inventory = frames
         .iter()
         .position(|frame| matches!(frame, Frame::Inventory(_)));
+    // Task 1's result is resent before the inventory, which lists only the running task 2.
     assert!(reports.is_some() && reports < inventory, "{frames:?}");
     let (task, attempt_no) = first(2);
     assert_eq!(
@@ -161,6 +162,7 @@ fn a_draining_worker_hands_attempts_back_and_keeps_results_until_they_are_acknow
     let frames = harness.take_frames(link);
     let evicted: Vec<_> = [2, 3].map(|task| (first(task), Loss::Evicted)).into();
     assert_eq!(summarize_reports(&frames), (Vec::new(), evicted));
+    // The worker withdraws its resources with an empty offer.
     assert!(
         frames
             .iter()
@@ -188,9 +190,11 @@ fn a_draining_worker_hands_attempts_back_and_keeps_results_until_they_are_acknow
 fn only_the_parent_can_assign_and_cancel() {
     let (mut harness, link) = Harness::linked();
     harness.disconnect(link);
+    // The link no longer belongs to the parent.
     harness.assign(link, &template(1, &[]), &[first(1)]);
     assert_eq!(harness.closed, [(link, CloseCode::WrongRole)]);
     let link = harness.connect_parent("f1");
+    // A parent must not send an offer.
     harness.receive(
         link,
         Offer {

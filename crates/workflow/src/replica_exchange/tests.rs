@@ -3,11 +3,11 @@
 //! oscillator, for which the results are known.
 //!
 //! The potential energy at temperature T is distributed as exp(-E/T)/T, so its mean and standard
-//! deviation are both T. Neighbouring temperatures (rungs) T and rT accept the fraction 2 / (1 + r)
-//! of their swaps.
+//! deviation are both T. Two neighbouring temperatures with the ratio r accept the fraction
+//! 2 / (1 + r) of their swaps. The list of temperatures is the *ladder*, and each one is a *rung*.
 //!
 //! The arguments of `plan` are the coldest and hottest temperature, the number of rungs, the seed,
-//! and the number of initial rounds that the statistics leave out.
+//! and the number of equilibration rounds: initial rounds that the statistics leave out.
 
 use super::*;
 
@@ -29,7 +29,7 @@ fn acceptance_rate_matches_theory() {
 
 #[test]
 fn swaps_preserve_each_rungs_energy_distribution() {
-    // With long memory, a replica usually keeps its energy, so each rung's distribution depends
+    // With `Memory::Long`, a replica usually keeps its energy, so each rung's distribution depends
     // mostly on the swaps.
     let exchange = run_ensemble(plan(1.0, 8.0, 6, 4, 100), Memory::Long, 100_000);
     for (temperature, energy) in exchange
@@ -86,6 +86,7 @@ fn even_rounds_try_even_pairs_and_odd_rounds_odd_ones() {
             swaps.tried.iter().map(|swap| swap.rung).collect::<Vec<_>>(),
         )
     };
+    // Each value is (round, the colder rung of each pair that was tried).
     assert_eq!(rungs_tried(), (0, vec![0, 2]));
     assert_eq!(rungs_tried(), (1, vec![1, 3]));
     assert_eq!(rungs_tried(), (2, vec![0, 2]));
@@ -94,14 +95,14 @@ fn even_rounds_try_even_pairs_and_odd_rounds_odd_ones() {
 #[test]
 fn each_rung_gets_one_task_with_its_replicas_state() {
     let mut exchange = Exchange::new(plan(1.0, 2.0, 3, 1, 0));
-    let first = exchange.round_tasks();
-    assert_eq!(first, exchange.round_tasks());
+    let round_0 = exchange.round_tasks();
+    assert_eq!(round_0, exchange.round_tasks());
     assert_eq!(
-        first.iter().map(|task| task.rung).collect::<Vec<_>>(),
+        round_0.iter().map(|task| task.rung).collect::<Vec<_>>(),
         [0, 1, 2]
     );
-    assert!(first.iter().all(|task| task.state_in.is_none()));
-    assert_eq!(first[2].state_out, "replica-2.round-0.state");
+    assert!(round_0.iter().all(|task| task.state_in.is_none()));
+    assert_eq!(round_0[2].state_out, "replica-2.round-0.state");
 
     // A colder replica of higher energy always swaps, so replicas 0 and 1 trade places.
     let swaps = exchange.finish_round(&[5.0, 1.0, 2.0]).unwrap();
@@ -113,17 +114,22 @@ fn each_rung_gets_one_task_with_its_replicas_state() {
         result: SwapResult::Accepted,
     };
     assert_eq!(swaps.tried, [swap]);
-    let second = exchange.round_tasks();
+    let round_1 = exchange.round_tasks();
     assert_eq!(exchange.replicas(), [1, 0, 2]);
-    assert_eq!((second[0].replica, second[0].temperature), (1, 1.0));
+    assert_eq!((round_1[0].replica, round_1[0].temperature), (1, 1.0));
     assert_eq!(
-        second[0].state_in.as_deref(),
+        round_1[0].state_in.as_deref(),
         Some("replica-1.round-0.state")
     );
-    assert_eq!(second[0].state_out, "replica-1.round-1.state");
+    assert_eq!(round_1[0].state_out, "replica-1.round-1.state");
+    // Each replica's rung before and after the swap.
     assert_eq!(exchange.paths(), [vec![0, 1], vec![1, 0], vec![2, 2]]);
 
-    let mut seeds: Vec<u64> = first.iter().chain(&second).map(|task| task.seed).collect();
+    let mut seeds: Vec<u64> = round_0
+        .iter()
+        .chain(&round_1)
+        .map(|task| task.seed)
+        .collect();
     seeds.sort_unstable();
     seeds.dedup();
     assert_eq!(seeds.len(), 6, "each task has its own seed");
@@ -241,6 +247,7 @@ fn statistics_stay_accurate_with_a_large_offset() {
 #[test]
 fn physics_check_detects_ignored_temperature() {
     let mut exchange = Exchange::new(plan(1.0, 2.0, 4, 1, 0));
+    // Every rung reports energies with mean 1, whatever its temperature.
     for round in 0..400 {
         let energies: Vec<f64> = (0..4).map(|replica| exponential(round, replica)).collect();
         exchange.finish_round(&energies).unwrap();
@@ -259,6 +266,7 @@ fn physics_check_detects_bad_rung_spacing() {
     let mut far = Exchange::new(plan(1.0, 2.0, 2, 1, 0));
     let mut near = Exchange::new(plan(1.0, 2.0, 2, 1, 0));
     let mut short = Exchange::new(plan(1.0, 2.0, 2, 1, 0));
+    // The energies imitate rungs that are too far apart to swap, or so near that they always swap.
     for round in 0..40 {
         far.finish_round(&[exponential(round, 0), 1e4]).unwrap();
         near.finish_round(&[1.0, 1.0]).unwrap();

@@ -65,13 +65,13 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
         && !has_custom_options(&foreman, SiteKind::OfProject)
     {
         // A foreman that `muster up` installed with default options serves every project. The
-        // pool's batch options may name an account to charge, so restrict the site to its own
-        // project.
+        // pool's batch options may name an account, which would then pay for other projects' tasks.
+        // So restrict the site to its own project, which has the same name as the site.
         project_rule::restrict(&site, &site.name)?;
         eprint!("{}", describe_steps(project_rule::describe(&site)?));
     }
     dir.save_definition(&definition)?;
-    // Record that `check_with_batch_system` has passed.
+    // The trial was the call to `check_with_batch_system` above.
     dir.mark_trial_passed();
     note_missing_foreman(&site);
     warn_if_loopback(&site, &definition)?;

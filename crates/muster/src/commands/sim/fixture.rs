@@ -9,6 +9,7 @@ pub fn report() -> RunReport {
         [[site]]\nname = \"s\"\n[[pool]]\nname = \"p\"\nsite = \"s\"\nmachines = 1\nat_once = 1\ncores = 1\n";
     let options = RunOptions {
         name: "sample".to_owned(),
+        // This override is only listed in the report. It does not affect the simulation.
         overrides: vec!["fast_abort=2".to_owned()],
         ..RunOptions::default()
     };

@@ -1,4 +1,5 @@
-//! Stops the event loop once the state machine has drained or the drain timeout has expired.
+//! Stops the event loop. After SIGTERM, the state machine first *drains*: it winds down its work.
+//! The loop stops when that is done, or when the drain timeout (`shutdown.deadline`) expires.
 
 use std::time::Duration;
 
@@ -22,15 +23,15 @@ impl<M, L, E, C, H> Driver<M, L, E, C, H> {
         is_done || self.clock.now() >= deadline
     }
 
-    /// Closes all links, ends all tasks, and waits for the journal.
+    /// Closes all links, stops their Tokio tasks and the transfers, and waits for the journal.
     pub(super) async fn shut_down(mut self) -> M {
         for link in self.links.ids() {
             self.links.close_after_flush(link, CloseCode::Leaving);
         }
         self.shutdown.shutting_down.send_replace(true);
-        // Keep draining events, so that no link reader blocks on a full channel while it should be
-        // closing.
-        let drain = async { while self.inputs.events.recv().await.is_some() {} };
+        // Keep receiving events, because a link's reader cannot close while it is blocked on a full
+        // channel.
+        let discard_events = async { while self.inputs.events.recv().await.is_some() {} };
         let close = async {
             // Peers that are still receiving their last frames get the rest of the drain time.
             let (deadline, now) = (self.shutdown.deadline, self.clock.now());
@@ -41,7 +42,7 @@ impl<M, L, E, C, H> Driver<M, L, E, C, H> {
             timeout(CLOSE_TIMEOUT, self.link_tasks.join()).await.ok();
         };
         tokio::select! {
-            () = drain => {}
+            () = discard_events => {}
             () = close => {}
         }
         self.connections.close(CloseCode::Leaving);

@@ -149,6 +149,8 @@ fn x10_contents_are_written_again_after_a_failed_sync_or_a_purge() {
     // The retry has moved the object from segment 1 to the new segment 2.
     assert_eq!(list_segments(dir.path()).unwrap(), [2]);
 
+    // A purge of the disk deletes the segment. The store still has the file open, so the next
+    // compaction can copy the object out of it.
     fs::remove_file(segment_path(dir.path(), 2)).unwrap();
     store.compact(CompactionNeed::Periodic).unwrap();
     assert!(open(dir.path()).has_intact(sample_file(1).0));
@@ -157,7 +159,8 @@ fn x10_contents_are_written_again_after_a_failed_sync_or_a_purge() {
 #[test]
 fn slot_finds_an_input_that_compactions_have_moved() {
     let dir = tempfile::tempdir().unwrap();
-    // The worker owns the store. A slot, which runs a task, only knows the input's old location.
+    // The worker owns the store. A slot is a process that runs the worker's tasks. It is told an
+    // input's location only once, before the compactions move the input.
     let (worker, slot) = (open(dir.path()), ContentStore::open(dir.path()).unwrap());
     worker.store_all(&[1, 2, 3].map(sample_file)).unwrap();
     let (digest, contents) = sample_file(2);
@@ -186,6 +189,7 @@ fn owner_finds_small_file_written_by_older_client() {
     assert!(!master.remove_small(digest) && master.remove(digest).unwrap());
 }
 
+/// Opens the store as its owner. Only the owner writes segments.
 fn open(dir: &Path) -> ContentStore {
     ContentStore::open(dir)
         .unwrap()

@@ -1,11 +1,9 @@
-//! Tests for journal compaction. After a failure at any system call (step), the journal must hold
-//! either all old records or all new ones.
+//! Tests for journal compaction, which replaces the journal's records. `rewrite` does this in one
+//! call, while `begin_compaction` and `finish_compaction` allow appends in between. After a failure
+//! at any system call (step), the journal must hold either all old records or all new ones.
 //!
 //! `Plan::Once` fails one step, and `Plan::From` simulates a crash by failing all later steps too.
-//! `replay_records` returns each record as its number and payload, for example "5 x".
-//!
-//! `old_and_new_counts` counts how often the old records (index 0) and the new records (index 1)
-//! survived, to check that both cases occur.
+//! `replay_records` returns each record as its number (`Lsn`) and payload, for example "5 x".
 
 use super::super::format::segment_path;
 use super::*;
@@ -15,12 +13,14 @@ fn rewrite_replaces_records_and_continues_numbering() {
     let dir = tempfile::tempdir().unwrap();
     let mut journal = journal_with_records(dir.path(), &["old one", "old two", "old three"]);
     journal.append(b"pending, committed first");
+    // Four numbers are used, so the new records get 5 and 6. `rewrite` returns the last number.
     assert_eq!(journal.rewrite(to_payloads(&["x", "y"])).unwrap(), Lsn(6));
     assert_eq!(journal.durable(), Lsn(6));
     journal.append(b"z");
     journal.commit().unwrap();
     drop(journal);
     assert_eq!(replay_records(dir.path()), ["5 x", "6 y", "7 z"]);
+    // Only the manifest and one new segment file remain.
     assert_eq!(
         read_all_files(dir.path()).len(),
         2,
@@ -55,6 +55,7 @@ fn a_crash_at_any_step_leaves_the_old_records_or_the_new() {
     let (_, step_count) = fault::with(NO_FAULTS, Errno::IO, || {
         journal.rewrite(to_payloads(&NEW)).unwrap()
     });
+    // How often the old and the new records survived. Both cases must occur.
     let mut old_and_new_counts = [0; 2];
     for step in 0..=step_count {
         let dir = tempfile::tempdir().unwrap();
@@ -166,6 +167,7 @@ fn records_that_are_appended_during_a_compaction_keep_their_numbers() {
 fn a_compaction_in_the_background_that_fails_at_any_step_loses_nothing() {
     let concurrent_records = ["meanwhile"];
     for plan in [Plan::Once, Plan::From] {
+        // How often the old and the new records survived. Both cases must occur.
         let mut old_and_new_counts = [0; 2];
         for step in 0.. {
             let dir = tempfile::tempdir().unwrap();
@@ -208,8 +210,8 @@ fn open_removes_stale_segments_and_temporary_files() {
     journal.rewrite(to_payloads(&NEW)).unwrap();
     drop(journal);
     let files_before = read_all_files(dir.path());
-    // The rewrite created generation 2. Add stray segments from an older and a newer generation,
-    // and a segment beyond the end of generation 2.
+    // Each rewrite starts a new generation of segment files, here generation 2. Add stray segments
+    // from an older and a newer generation, and a segment beyond the end of generation 2.
     for (generation, number) in [(1, 1), (1, 7), (3, 1), (2, 99)] {
         std::fs::write(segment_path(dir.path(), generation, number), "left over").unwrap();
     }
