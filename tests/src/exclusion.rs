@@ -41,6 +41,7 @@ fn tasks_stay_away_from_an_excluded_site_and_from_a_worker_behind_a_foreman() {
         misspelt.stderr.contains("did you mean north?"),
         "{misspelt:?}"
     );
+    // With both sites excluded, the task cannot start, and `muster explain` must say why.
     host.output("submit --exclude north,south -- true");
     until_true("the reason is given", SOON, || {
         host.run("explain last").stdout.contains("--exclude")
@@ -53,6 +54,8 @@ fn a_local_run_is_refused_if_it_excludes_all_its_workers() {
     let host = hosts.host("owner");
     let name = rustix::system::uname();
 
+    // Exclude this host, or both of the local sites that `--sites 2` creates. Error MU0501 means
+    // that no local worker can run the task.
     for names in [&*name.nodename().to_string_lossy(), "site-a,site-b"] {
         let result = host.run(format!("run --sites 2 --exclude {names} -- true"));
         assert!(result.stderr.contains("MU0501"), "{result:?}");
@@ -68,6 +71,7 @@ fn changing_exclusions_on_resume_keeps_results() {
     let host = hosts.host("owner");
     host.output("run echo ::: a");
 
+    // Task `a` does not run again, so only `b` prints.
     assert_eq!(
         host.output("run --resume --exclude far echo ::: a b"),
         "b\n"

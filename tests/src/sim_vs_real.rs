@@ -8,6 +8,7 @@ use crate::wait::{LONG, SOON};
 #[test]
 fn a_workload_runs_for_real_and_simulated() {
     let fixture = Fixture::new();
+    // The `churn` workload kills workers while they run tasks.
     let result = fixture.run(
         "sim validate --workload churn --tasks 200 --keep kept --json",
         SOON,
@@ -87,6 +88,7 @@ fn a_sweep_over_a_job_log_lists_the_tasks_of_each_simulation() {
         ),
         "{table}"
     );
+    // The last row is task 3 on the worker `p-p-1`, in the simulation with seed 1 and 2 cores.
     assert!(lines[12].ends_with(",3,owner,p-p-1,0,0,,1,2"), "{table}");
 }
 
@@ -119,6 +121,7 @@ fn a_journal_is_summarised_and_simulated_with_other_settings() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let _worker = Daemon::worker(&fixture, "w1", &master.address(), 2);
+    // Task 3 fails, and the other 19 tasks sleep for 0.1 s each.
     let script = "test {} != 3 && sleep 0.1";
     fixture
         .run(format!("run --on p --array 1-20 -- {}", sh(script)), SOON)
@@ -132,6 +135,7 @@ fn a_journal_is_summarised_and_simulated_with_other_settings() {
         )
         .ended_with(0);
     let lines = result.json_lines();
+    // The first line has the facts about the real run, and each further line is a simulation.
     let [facts, simulated @ ..] = lines.as_slice() else {
         panic!("{result:#?}");
     };
@@ -141,6 +145,7 @@ fn a_journal_is_summarised_and_simulated_with_other_settings() {
         facts["sites"]["home"]["w1"]["core_s"].as_f64() > Some(1.8),
         "{facts}"
     );
+    // One simulation with unchanged settings, and one for each value of `fast_abort`.
     assert_eq!(simulated.len(), 3);
     for report in simulated {
         assert_eq!(
@@ -240,6 +245,9 @@ fn makeflow_log_run_times_exclude_waiting() {
         fixture.run("sim from p", SOON).ended_with(0).stdout,
     )
     .expect("a file");
+    // Simulate the run from the Makeflow log and from the master's event log. Rule `b` waits 2 s
+    // for rule `a`. If the Makeflow log counted that as run time, it would give twice the busy
+    // time.
     let [by_log, by_events] = ["log", "events"].map(|source| {
         let report = fixture
             .run(format!("sim run {source}.toml --json"), SOON)

@@ -1,4 +1,5 @@
-//! A model-based test that reruns give the same files as a clean run (guarantee U2).
+//! A model-based test that reruns give the same files as a clean run (guarantee U2 in
+//! `docs/reference/guarantees.md`).
 //!
 //! The test applies a random sequence of submits, runs, waits, retries and edits in two
 //! directories. A model predicts which tasks start and which files they produce, and each step is
@@ -55,6 +56,7 @@ struct Sequence<'a> {
     run_count: u64,
     /// The current contents of each task's input file.
     inputs: BTreeMap<TaskKey, String>,
+    /// Executions that have ended, but whose results the user has not collected yet.
     undelivered: Vec<Execution>,
     delivered: Vec<Execution>,
     /// Failed executions that have not been retried.
@@ -115,6 +117,7 @@ impl<'a> Sequence<'a> {
         }
     }
 
+    /// Brings both directories up to date, and checks that all outputs match a clean run.
     fn finish(mut self) {
         DIRECTORIES
             .into_iter()
@@ -142,10 +145,10 @@ impl<'a> Sequence<'a> {
     }
 
     fn submit(&mut self, directory: &'static str, names: &[&'static str]) {
-        let started = self.begin_run(directory, names);
+        let expected = self.begin_run(directory, names);
         self.run(directory, &command_line("submit", names))
             .ended_with(0);
-        self.await_and_check_starts(started);
+        self.await_and_check_starts(expected);
     }
 
     /// Runs `muster run --resume-changed`. If `held` names a task that has to run, simulates an
@@ -164,11 +167,12 @@ impl<'a> Sequence<'a> {
                 && self.output(task).as_ref() == input
         };
         let names = Vec::from_iter(NAMES.into_iter().filter(|name| !is_current(name)));
-        let started = self.begin_run(directory, &names);
+        let expected = self.begin_run(directory, &names);
         let line = command_line("run --on p --resume-changed", &NAMES);
         if let Some(held) = held.filter(|name| names.contains(name)) {
             let hold = self.fixture.path(&format!("hold-{held}"));
             fs::write(&hold, "").expect("a file");
+            // Run the command until it has received every result except the held task's.
             let mut command = Running::start(self.command(directory, &line));
             until_true(&self.trace, SOON, || {
                 let tasks = self.fixture.status("--project p")["tasks"].clone();
@@ -179,16 +183,17 @@ impl<'a> Sequence<'a> {
             kill_process(Pid::from_child(command.child()), Signal::KILL).expect("a process");
             command.finish(SOON);
             fs::remove_file(hold).expect("a file");
-            return self.await_and_check_starts(started);
+            return self.await_and_check_starts(expected);
         }
+        // The exit status must be 1 if a task fails, and 0 otherwise.
         let result = self.run(directory, &line);
         assert_eq!(
             result.code,
-            Some(started.iter().any(Execution::has_failed).into()),
+            Some(expected.iter().any(Execution::has_failed).into()),
             "{}\n{result:?}",
             self.trace
         );
-        self.await_and_check_starts(started);
+        self.await_and_check_starts(expected);
         self.check_delivery();
     }
 
@@ -203,15 +208,15 @@ impl<'a> Sequence<'a> {
                 .filter(|execution| execution.run > old.run);
             later.any(|execution| execution.task == old.task && !execution.has_failed())
         };
-        let mut started = Vec::from_iter(
+        let mut expected = Vec::from_iter(
             self.failed
                 .extract_if(.., |execution| !is_superseded(execution)),
         );
-        for execution in &mut started {
+        for execution in &mut expected {
             execution.input.clone_from(&self.inputs[&execution.task]);
         }
         self.run(DIRECTORIES[0], "retry").ended_with(0);
-        self.await_and_check_starts(started);
+        self.await_and_check_starts(expected);
     }
 
     /// Collects all results with `muster wait`, run in the directory of the first undelivered task.
@@ -228,8 +233,8 @@ impl<'a> Sequence<'a> {
         self.check_delivery();
     }
 
-    /// Checks the output file of each successful task that was just delivered. A task is skipped if
-    /// a later run has executed it again.
+    /// Checks the output file of each successful task that was just delivered. A task is not
+    /// checked if a later run has executed it again.
     fn check_delivery(&mut self) {
         let new = std::mem::take(&mut self.undelivered);
         for done in new.iter().filter(|execution| !execution.has_failed()) {
@@ -251,6 +256,7 @@ impl<'a> Sequence<'a> {
         self.delivered.extend(new);
     }
 
+    /// Clears the ledger of started tasks, and returns the executions that a new run should start.
     fn begin_run(&mut self, directory: &'static str, names: &[&'static str]) -> Vec<Execution> {
         self.run_count += 1;
         fs::write(self.fixture.path("ledger"), "").expect("a ledger");
@@ -266,6 +272,7 @@ impl<'a> Sequence<'a> {
     fn await_and_check_starts(&mut self, expected: Vec<Execution>) {
         until_true(&self.trace, SOON, || {
             let tasks = self.fixture.status("--project p")["tasks"].clone();
+            // `accounted` counts the tasks that have an outcome.
             tasks["submitted"] == tasks["accounted"]
         });
         let mut names = Vec::from_iter(

@@ -63,6 +63,8 @@ fn killed_workflow_resumes_without_repeating_finished_rules() {
 fn a_removed_file_is_made_again_when_it_becomes_an_output_of_the_workflow() {
     let fixture = Fixture::new();
     let rules = "a:\n\thead -c 9 /dev/urandom | cksum > a\nb: a\n\tcp a b\n";
+    // The first run deletes `a` as an intermediate file (`--gc ref_cnt`). The second run makes `a`
+    // again, with new random contents, and must then make `b` again too.
     for outputs in ["b", "a b"] {
         fixture.write("Makeflow", format!("MAKEFLOW_OUTPUTS={outputs}\n{rules}"));
         fixture.run("makeflow --gc ref_cnt", SOON).ended_with(0);
@@ -105,6 +107,7 @@ fn a_failed_rule_is_named_and_the_others_run() {
     }
     assert!(fixture.work().join("good").exists());
     assert_eq!(fixture.read("makeflow.failed.0/stderr"), "why\n");
+    // Line 3 is a syntax error, because it has no colon.
     fixture.write("Makeflow", "a: b\n\ttouch a\nc d\n");
     let syntax_error = fixture.run("makeflow", SOON).ended_with(2);
     assert!(
@@ -192,9 +195,11 @@ fn allpairs_resumes_after_an_interruption() {
 #[test]
 fn links_provide_the_original_command_names() {
     let fixture = Fixture::new();
+    // `muster links` creates links to Muster that are named after the tools that it replaces.
     fixture.run("links bin", SOON).ended_with(0);
     let bin = fixture.work().join("bin");
     let run = |name: &str, args: &[&str]| {
+        // Run the link with the environment that the fixture gives to `muster`.
         let mut command = fixture.muster(&[] as &[&str]);
         let variables: Vec<_> = command
             .get_envs()
@@ -213,10 +218,12 @@ fn links_provide_the_original_command_names() {
     let packed = run("sand_compress_reads", &["reads.fa", "reads.cfa"]).ended_with(0);
     assert_eq!(packed.stderr, "2 sequences compressed.\n");
     fixture.write("set", "reads.fa\n");
+    // `BITWISE` counts the differing bytes, here between a file and itself.
     let compared = run("allpairs_multicore", &["-c", "1", "set", "set", "BITWISE"]).ended_with(0);
     assert_eq!(compared.stdout, "reads.fa\treads.fa\t0\n");
     fixture.write("Makeflow", "a:\n\ttouch a\n");
     run("makeflow", &["-T", "local", "-j1", "Makeflow"]).ended_with(0);
+    // `-c` cleans up the workflow's outputs.
     run("makeflow", &["-c", "Makeflow"]).ended_with(0);
     assert!(!fixture.work().join("a").exists());
     let refused = run("makeflow", &["--mounts=x", "Makeflow"]).ended_with(2);
@@ -248,6 +255,8 @@ fn master_finishes_the_rules_of_a_killed_workflow() {
     });
     running.child().kill().expect("the command is running");
     running.finish(SOON);
+    // The master runs the remaining rules without the command. Only the `LOCAL` rule has to wait
+    // until the command is started again.
     until("all rules have run", LONG, || {
         (runs(&fixture).len() == 12).then_some(())
     });
@@ -273,6 +282,7 @@ fn a_run_waits_for_tasks_that_were_submitted() {
     submit("sleep 0.3");
     let line = format!("run --master {address} --after last -- echo second");
     assert_eq!(fixture.run(line, SOON).ended_with(0).stdout, "second\n");
+    // This is task 3.
     submit("sleep 600");
     for command in ["cancel 3", "wait 3"] {
         fixture.run(format!("{command} --master {address}"), SOON);

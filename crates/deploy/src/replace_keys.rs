@@ -1,4 +1,7 @@
 //! Moves existing keys aside when a host joins a federation or restores a backup.
+//!
+//! A federation is a group of hosts that trust one signing key, `authority.key`. A host that joined
+//! by invitation has only its own credentials, and not the signing key.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -34,8 +37,8 @@ impl Diagnostic for KeysInUse {
 /// only if `force` (the option `--replace`) is set.
 pub fn check_replaceable(dir: &Path, force: bool) -> Result<(), CommandError> {
     if !dir.join("authority.key").exists() {
-        // Keys from an earlier invitation may always be replaced, so only check that they are
-        // readable.
+        // Without a signing key, any keys here come from an invitation. They may always be
+        // replaced, so only check that they are readable.
         JoinedHost::open(dir)?;
         return Ok(());
     }
@@ -59,8 +62,8 @@ pub fn set_aside(dir: &Path) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Moves the keys into a subdirectory of `dir`. They stay inside `dir` because running workers
-/// already hide that directory from tasks.
+/// Moves the keys into a subdirectory of `dir`. Running workers hide `dir` from their tasks, so the
+/// old keys stay hidden too.
 pub fn set_aside_within(dir: &Path) -> Result<(), CommandError> {
     let backups_dir = dir.join("replaced");
     let backup_dir = backups_dir.join(wall_ms().to_string());

@@ -1,11 +1,6 @@
 //! Decides how long files are kept, both in the master's store and at sites. A *site output* is a
 //! task output that stays at the site that produced it.
 //!
-//! This module tracks disk space and the file references that are not in the journal. It reads the
-//! reference counts in the durable state, records where site outputs are, and asks the driver and
-//! foremen to fetch or delete files. It reaches the `attempts` module only through [`Sites`], so it
-//! cannot start or end a task.
-//!
 //! The life of a file:
 //!
 //! 1. A user uploads an input. `file_collector` protects it until submitted tasks refer to it.
@@ -16,6 +11,9 @@
 //!
 //! `full_disk` deletes files sooner when the master runs out of space. `full_sites` moves outputs
 //! to the master when a site runs out of space.
+//!
+//! `DurableState` counts the file references that are journaled, and this module tracks the rest.
+//! It does no IO itself, but asks the master's driver and the foremen to fetch or delete files.
 
 pub(crate) mod deletion;
 pub(crate) mod file_collector;
@@ -51,16 +49,20 @@ pub(crate) struct Files {
     pub eviction: CacheEviction,
     pub intermediate_outputs: IntermediateOutputs,
     pub full_sites: FullSites,
+    /// The site outputs of accepted results, until they are journaled.
     pub unrecorded: UnrecordedOutputs,
+    /// Unanswered requests to foremen for files in their site's own storage.
     pub data_requests: DataRequests,
 }
 
-/// The parts of `attempts` that are needed to retain files at sites and to fetch them.
+/// The state that this module borrows from the `attempts` module, to retain files at sites and to
+/// fetch them. It is kept narrow so that file handling cannot start or end a task.
 pub(crate) struct Sites<'a> {
     pub children: &'a ChildRegistry,
     /// The scheduler tracks which child has which files.
     pub sched: &'a mut Scheduler,
     pub outbox: &'a mut Outbox,
+    /// The fetches from children that are in progress.
     pub arrivals: &'a mut Arrivals,
 }
 
@@ -89,8 +91,10 @@ impl Files {
         self.eviction.evict(now, journal, &self.disk, arrivals, out);
     }
 
-    /// Fetches a batch of outputs from each site that reports a full disk. Returns whether a site
-    /// was also allowed to delete files, in which case another tick must send that message.
+    /// Fetches a batch of outputs from each site that reports a full disk.
+    ///
+    /// Returns whether this also queued a message that lets a site delete files. The master then
+    /// needs another tick to send the message.
     pub fn move_outputs_to_master(
         &mut self,
         now: Time,

@@ -112,8 +112,8 @@ pub fn collect_update(settings: &[Setting<'_>]) -> PyResult<muster_proto::wire::
     parse_update(&converted).map_err(value_error)
 }
 
-/// Converts a boolean, string, path, number or `(value, name)` pair. Returns `None` for any other
-/// type.
+/// Converts the value of one option: a boolean, string, path, number or pair. A pair gives a name
+/// to a value, as in `(path of an input, name of that input)`. Returns `None` for any other type.
 fn convert(value: &Bound<'_, PyAny>) -> Option<OptionValue> {
     if let Ok(flag) = value.extract() {
         return Some(OptionValue::Flag(flag));

@@ -44,7 +44,7 @@ pub struct RecordedRun {
     pub exit: Option<i32>,
     /// The arguments of `muster.map`, if the run came from that function.
     pub map: Option<Arc<MapSpec>>,
-    /// The submitted tasks, by their numbers in the run.
+    /// The tasks as they were first planned and submitted, by their numbers in the run.
     pub planned: HashMap<u64, PlannedTask>,
     /// The ended tasks, by their numbers in the run and their ids at the master.
     pub ended: BTreeMap<(u64, TaskId), TaskEntry>,
@@ -77,7 +77,7 @@ impl RecordedTasks {
     /// Opens the records of a master's tasks.
     ///
     /// # Errors
-    /// Fails if the task list exists but cannot be read.
+    /// Fails if the index of submitted tasks exists but cannot be read.
     pub fn open(master: MasterId) -> Result<RecordedTasks, CommandError> {
         Ok(RecordedTasks {
             submitted: SubmittedTasks::read(master)?,
@@ -145,6 +145,7 @@ impl RecordedTasks {
             }
             seen.insert_range(range);
         }
+        // Replace each ancestor with its latest retry. Rows count from 0, and task numbers from 1.
         for run in runs {
             for rows in self.submitted.tasks_of_run(client, run) {
                 for (retry, number) in tasks_of(rows.range()).zip(rows.row + 1..) {
@@ -192,6 +193,8 @@ impl RecordedTasks {
         let is_listed = read_at.map_or(run.planned.contains_key(&number), |time| {
             run.retried.contains_key(&(number, time))
         });
+        // An old record of `muster submit` (which has no job log) lists only its first tasks, so
+        // reading on would not find a later task.
         let exceeds_legacy_limit =
             run.start.version == 0 && run.start.job_log.is_empty() && number > LEGACY_TASKS_MAX;
         if !is_listed && !exceeds_legacy_limit {
@@ -313,9 +316,9 @@ impl RecordedRun {
                 None => self.planned.insert(task.number, task),
             }),
             RunEntry::Task(task) => {
-                // `last_end` takes the outcome with the highest id as the latest. That fails for a
-                // run that started its own master, because each retry starts a new master whose ids
-                // start over. For such a run, drop the task's earlier outcomes.
+                // If the run started its own master, drop the task's earlier outcomes. Each retry
+                // of that run starts a new master, whose ids start over. `last_end`, which picks
+                // the highest id, could otherwise return an old outcome.
                 if self.start.master.is_empty() && self.start.has_fingerprints {
                     let earlier = (task.number, TaskId(0))..=(task.number, TaskId(u64::MAX));
                     self.ended.extract_if(earlier, |_, _| true).for_each(drop);
@@ -341,6 +344,7 @@ impl RecordedRun {
 
     /// Returns whether the run started its own local master.
     pub fn is_embedded(&self) -> bool {
+        // An empty master name proves this only in the current format, which has fingerprints.
         self.start.master.is_empty() && (self.start.has_fingerprints || self.planned.is_empty())
     }
 

@@ -1,9 +1,12 @@
-//! Finds the files that an ended task has written.
+//! Finds the files that an ended task has *touched*: created, modified or deleted.
 //!
 //! A sandboxed task returns the files that it wrote. An in-place task runs in the user's directory,
 //! so its files must be inferred. A file counts if the command names it, and it was modified
 //! between the task's submission and the task's end. A later edit is therefore never attributed to
 //! the task, however late the result is received.
+//!
+//! In `sort {} -o {}.out 2>> log`, each task has its *own* input and output, but `log` is *shared*
+//! by all tasks of the run. `add_task_files` checks the own files, and `find_shared` the rest.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fs::Metadata;
@@ -25,7 +28,7 @@ pub(super) struct TouchFinder {
     /// The `ctime` that each file had when it was last recorded, keyed by a digest of its run and
     /// path.
     recorded_ctimes: HashMap<u64, FileTime>,
-    /// Cached directory listings for matching patterns in the current batch.
+    /// Cached directory listings for matching patterns in the current batch of results.
     listings: Option<Listings>,
 }
 
@@ -49,7 +52,7 @@ struct Search<'a> {
 }
 
 impl TouchFinder {
-    /// Starts a new batch of tasks from one run, and discards the cached listings.
+    /// Starts a new batch of results from one run, and discards the cached listings.
     pub fn begin_batch(&mut self) {
         self.listings = None;
     }
@@ -67,6 +70,7 @@ impl TouchFinder {
             task.planned.and_then(|planned| planned.files.as_ref()),
         );
         let mut search = Search::new(task, files, entry.ended_ms);
+        // If the run has only one task, the shared files count as that task's own.
         let shared = task
             .run
             .shared
@@ -88,8 +92,8 @@ impl TouchFinder {
             .filter(|_| start.is_in_place)
             .flat_map(|planned| &planned.outputs)
         {
-            // An output that the search did not find is shared by all tasks, so record only that it
-            // exists.
+            // The search has covered the task's own files. A declared output that exists but was
+            // not found is therefore shared by all tasks, so record only that it exists.
             let path = start.recorded_text(name);
             if search.touched.iter().all(|file| file.path != path) && start.locate(&path).exists() {
                 search.touched.push(TouchedFile {
@@ -180,6 +184,7 @@ impl TouchFinder {
                     for (name, metadata) in files {
                         self.add_once(search, fingerprint::join(&path, &name), &metadata);
                     }
+                    // Find deleted files, using the directory's listing from submit time.
                     let listing = search
                         .original_fingerprint(&path)
                         .filter(|_| is_task_specific)
@@ -238,13 +243,16 @@ impl<'a> Search<'a> {
         })
     }
 
+    /// Returns whether `time` lies between the task's submission (or retry) and its end.
     fn is_during_task(&self, time: FileTime) -> bool {
         time > self.task.read_at.unwrap_or(self.task.run.start.file_time)
             && !is_after(time, self.until_ms)
     }
 
-    /// Adds a file if it was written while the task ran. Returns whether the file was added. A new
-    /// file that the task's command names (`is_named`) is always added.
+    /// Adds a file if it was written while the task ran. Returns whether the file was added.
+    ///
+    /// `is_named` means that the command names the file as one of this task's own files. Unless it
+    /// is an input, a named file is added whatever its timestamps.
     fn add(&mut self, path: String, metadata: &Metadata, is_named: bool) -> bool {
         let (original, modified) = (
             self.original_fingerprint(&path),

@@ -13,8 +13,10 @@ use crate::views::history::TaskEvent;
 use crate::{Effect, LogEvent};
 
 impl Attempts {
-    /// Drops the result of a current lease and requeues the task, if the host may be at fault.
-    /// Returns whether the task was requeued. The caller acknowledges the result.
+    /// Moves a failed task if its host may be at fault: drops the result and requeues the task.
+    /// Returns whether the task was moved.
+    ///
+    /// `run` must be the task's current attempt. The caller acknowledges the result.
     pub fn move_if_host_fails(
         &mut self,
         now: Time,

@@ -1,6 +1,7 @@
 //! Tests for outputs that are lost at their site and recomputed with different contents. Readers
 //! (tasks that take the output as an input) must get the new contents, and any use of both versions
-//! must be reported as a *mixed input* (guarantee M10).
+//! must be reported as a *mixed input* (guarantee M10). Prefixes such as `m10_` name the guarantees
+//! in `docs/reference/guarantees.md`.
 //!
 //! Sample files are identified by number. `submit_reader(template(0), 1, SITE_OUTPUT)` submits a
 //! task without retries that reads the file `SITE_OUTPUT` from task 1.
@@ -78,6 +79,8 @@ fn m10_mixing_outputs_of_two_runs_is_reported() {
     let retry = harness.take_assigned(site)[0];
     harness.succeed(site, retry);
 
+    // No task has read the lost version. The report then names the producer as `earlier_reader`,
+    // which means that the producer's outputs come from two different runs.
     let mixed_input = last_mixed_input(&harness).expect("the outcome reports a mixed input");
     assert_eq!(
         (mixed_input.producer, mixed_input.earlier_reader),
@@ -89,24 +92,25 @@ fn m10_mixing_outputs_of_two_runs_is_reported() {
 fn m13_reader_discards_a_checkpoint_based_on_lost_contents() {
     let (mut harness, site) = master_with_site_output();
     harness.submit_reader(checkpointing_template(0), 1, SITE_OUTPUT);
-    let first = harness.take_assigned(site)[0];
+    let initial_attempt = harness.take_assigned(site)[0];
     // The reader saves a checkpoint after working for 10 s with the original contents.
-    harness.save(site, first, 10);
-    let second = harness.take_assigned(site)[0];
-    recompute(&mut harness, site, second);
-    let third = harness.take_tasks(site).remove(0);
+    harness.save(site, initial_attempt, 10);
+    let resumed_attempt = harness.take_assigned(site)[0];
+    recompute(&mut harness, site, resumed_attempt);
+    let attempt_after_loss = harness.take_tasks(site).remove(0);
     assert_eq!(
-        third.body.saved_time(),
+        attempt_after_loss.body.saved_time(),
         Span::secs(10),
         "the checkpoint is kept while a cache may have the lost input"
     );
 
-    harness.fail_without_input(site, attempt_of(&third));
+    // No cache has the original contents either, so the reader must start over.
+    harness.fail_without_input(site, attempt_of(&attempt_after_loss));
     let mut harness = harness.restart();
     let site = harness.add_foreman("f1");
     // These late reports are from an attempt with the original contents, and must be ignored.
-    harness.save(site, second, 20);
-    harness.succeed(site, second);
+    harness.save(site, resumed_attempt, 20);
+    harness.succeed(site, resumed_attempt);
 
     let fresh_attempt = harness.take_tasks(site).remove(0);
     assert_eq!(fresh_attempt.body.saved_time(), Span::ZERO);
@@ -122,23 +126,23 @@ fn a_lost_output_is_recomputed_from_an_intermediate_one_that_was_freed() {
     // Task 3 reads from task 2, which reads from task 1. Without an output cache, the output of
     // task 1 is freed once task 2 has finished.
     harness.master = harness.master.with_output_cache(0);
-    let (user, second_output) = (harness.add_user(), SITE_OUTPUT + 2);
+    let (user, task_2_output) = (harness.add_user(), SITE_OUTPUT + 2);
     harness.submit_reader(template(0), 1, SITE_OUTPUT);
-    let second = harness.take_assigned(site)[0];
+    let task_2 = harness.take_assigned(site)[0];
     harness.deliver(user, &[1]);
-    harness.finish(site, second, &[second_output]);
-    harness.submit_reader(template(0), 2, second_output);
-    let third = harness.take_assigned(site)[0];
+    harness.finish(site, task_2, &[task_2_output]);
+    harness.submit_reader(template(0), 2, task_2_output);
+    let task_3 = harness.take_assigned(site)[0];
     // The output of task 2 is lost, and the rerun of task 2 lacks the output of task 1.
-    harness.fail_without_input(site, third);
-    harness.finish_fetch(site, second_output, FetchResult::Absent);
-    let second_rerun = harness.take_assigned(site)[0];
+    harness.fail_without_input(site, task_3);
+    harness.finish_fetch(site, task_2_output, FetchResult::Absent);
+    let task_2_rerun = harness.take_assigned(site)[0];
 
-    harness.fail_without_input(site, second_rerun);
+    harness.fail_without_input(site, task_2_rerun);
 
-    let first_rerun = harness.take_tasks(site).remove(0);
+    let task_1_rerun = harness.take_tasks(site).remove(0);
     assert_eq!(
-        first_rerun
+        task_1_rerun
             .body
             .progress
             .and_then(|progress| progress.recomputes),

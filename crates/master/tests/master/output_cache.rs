@@ -1,5 +1,5 @@
-//! Tests for the output cache, which keeps delivered outputs for later tasks, within size and age
-//! limits.
+//! Tests for the output cache. After a task's outcome is delivered to the user, the cache keeps the
+//! task's outputs for later tasks to read, within size and age limits.
 
 use muster_proto::limits::{DISK_BLOCK_BYTES, OUTPUT_CACHE_AGE_MAX, UNNEEDED_GRACE};
 use muster_proto::machine::FetchResult;
@@ -11,6 +11,7 @@ use crate::harness::{Harness, digest, file, template};
 #[test]
 fn cached_output_survives_a_restart() {
     let (mut harness, _) = master_with_delivered_tasks(u64::MAX, 1);
+    // The restarted master finds the output in its store.
     harness.stored = vec![file(1)];
     let mut harness = harness.restart();
     let worker = harness.add_worker("w1", 1);
@@ -19,7 +20,9 @@ fn cached_output_survives_a_restart() {
 
 #[test]
 fn oldest_outputs_are_evicted_above_the_size_limit() {
+    // Each output counts as one disk block, so the cache holds two of the three.
     let (mut harness, worker) = master_with_delivered_tasks(2 * DISK_BLOCK_BYTES, 3);
+    // An evicted file is deleted only after a grace period.
     harness.advance(UNNEEDED_GRACE);
     assert_eq!(harness.deleted_files, [digest(1)]);
     assert_eq!(
@@ -40,12 +43,14 @@ fn cached_outputs_expire() {
 #[test]
 fn an_output_that_the_store_lacks_after_a_restart_is_gone() {
     let (harness, _) = master_with_delivered_tasks(u64::MAX, 1);
+    // `harness.stored` is empty, so the restarted master finds no files.
     let mut harness = harness.restart();
     let worker = harness.add_worker("w1", 1);
     assert!(!can_read(&mut harness, worker, 1));
 }
 
-/// Returns a master with delivered tasks, where task `n` has produced sample file `n`.
+/// Returns a master with delivered tasks, where task `n` has produced sample file `n`, and the link
+/// to its worker.
 fn master_with_delivered_tasks(cache_bytes: u64, tasks: u8) -> (Harness, LinkId) {
     let mut harness = Harness::new();
     harness.master = harness.master.with_output_cache(cache_bytes);

@@ -23,10 +23,11 @@ pub(super) struct JobWatch {
 #[derive(Clone, Copy, Debug, Default)]
 struct UnconnectedJob {
     next_check_ms: WallMs,
-    looks: u64,
+    /// The number of checks so far, if the job is *remote*: its output is on another host.
+    remote_checks: u64,
     /// When a connection error first appeared in the output. The error is not shown at once,
     /// because the worker may still connect to another address of the foreman.
-    failing_ms: Option<WallMs>,
+    failing_since_ms: Option<WallMs>,
 }
 
 impl JobWatch {
@@ -96,26 +97,25 @@ impl JobWatch {
             let (now, check_state) = (wall_ms(), self.unconnected.entry(*number).or_default());
             let name = definition.job_name(*number);
             let is_remote = definition.system.output(definition, &name, job).is_some();
-            // A remote job, whose output is on another host, is skipped while queued or if time is
-            // up.
+            // Skip a remote job while it is queued, or if this round's time budget is used up.
             if now < check_state.next_check_ms || is_remote && (job.is_queued() || now >= deadline)
             {
                 continue;
             }
             // Reading a remote job's output takes a command. Skip it at the first check, because
             // most workers connect before the second check.
-            check_state.looks += u64::from(is_remote);
-            let output = match (is_remote, check_state.looks) {
+            check_state.remote_checks += u64::from(is_remote);
+            let output = match (is_remote, check_state.remote_checks) {
                 (true, 1) => String::new(),
                 (true, _) => job_output(dir, definition, *number, job),
                 (false, _) => local_output(dir, definition, *number),
             };
-            // The first five remote checks are each followed by 3 seconds, later checks by 6, 9 and
-            // so on up to 90 seconds.
+            // Check again in 3 seconds. From its sixth check on, a remote job waits longer each
+            // time: 6 seconds, then 9, and so on up to 90.
             check_state.next_check_ms =
-                now + CHECK_INTERVAL_MS * check_state.looks.saturating_sub(4).clamp(1, 30);
+                now + CHECK_INTERVAL_MS * check_state.remote_checks.saturating_sub(4).clamp(1, 30);
             if let Some(error) = connect_error(&output) {
-                let since = *check_state.failing_ms.get_or_insert(now);
+                let since = *check_state.failing_since_ms.get_or_insert(now);
                 if since + CONNECT_GRACE_MS <= now {
                     job.connect_error = error;
                 }

@@ -24,7 +24,8 @@ pub struct RulesWatch {
 }
 
 impl RulesWatch {
-    /// Reads the rules, and adds the weights from the command line.
+    /// Reads the rules, and adds `weights`: the masters' relative shares of the site, as given on
+    /// the command line.
     ///
     /// # Errors
     /// Fails if a file cannot be read or is invalid.

@@ -1,5 +1,7 @@
-//! Fallback storage for marks, which record who wrote each file in a site's storage. It is used
-//! when the storage supports neither extended attributes nor object metadata. Each mark is a small
+//! Records who wrote each file in a site's storage, if the storage cannot record that itself.
+//!
+//! The record of a file's writer is called a *mark*, and is normally kept in the file's extended
+//! attributes or object metadata. Where neither is supported, the ledger keeps each mark as a small
 //! file in the foreman's state directory.
 
 use std::fs;
@@ -19,8 +21,8 @@ impl Ledger {
         Ledger(state_dir.join("written"))
     }
 
-    /// Returns the mark for `path`, or `None` if there is none or the file's current `stamp` (its
-    /// metadata fingerprint) shows that it has changed.
+    /// Returns the mark for `path`, or `None` if there is none or the file has changed since it was
+    /// marked. `stamp` is a fingerprint of the file's current metadata.
     pub fn find(&self, path: &RelPath, stamp: &str) -> Option<Mark> {
         StampedMark::decode(&fs::read(self.entry_path(path)).ok()?, stamp)
     }

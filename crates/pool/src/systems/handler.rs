@@ -47,7 +47,7 @@ pub trait Handler {
         at_once: bool,
     ) -> Vec<CommandLine>;
 
-    /// Determines which resources the user's submit options already specify.
+    /// Returns as much of a job's shape (its resources) as the user's submit options specify.
     fn job_shape(&self, definition: &Definition) -> JobShape;
 
     /// Returns alternative names for the batch system.
@@ -55,7 +55,7 @@ pub trait Handler {
         &[]
     }
 
-    /// Returns how `muster up` detects the batch system on a host.
+    /// Returns the signs by which `muster up` detects the batch system on a host.
     fn signs(&self) -> Option<DetectionHints> {
         None
     }
@@ -82,8 +82,9 @@ pub trait Handler {
         false
     }
 
-    /// Returns whether this job needs a dry run of its own, even though an earlier dry run has
-    /// shown that the pool's options are valid.
+    /// Returns whether this job needs a trial of its own, even though an earlier trial has shown
+    /// that the pool's options are valid. A default request is the pool's smallest job, with no
+    /// hosts excluded.
     fn needs_trial(&self, _job: &Job, _is_default_request: bool) -> bool {
         false
     }
@@ -104,16 +105,15 @@ pub trait Handler {
         &["-N"]
     }
 
-    /// Returns the names of the variables that the user's submit options export to a job. With
-    /// `Some`, the pool also passes the foreman's environment to the job.
+    /// Returns `Some` if the pool itself must pass the foreman's environment to a job. The list
+    /// names the individual variables that the user's submit options already export.
     ///
-    /// Returns `None` if the pool need not pass the environment, because the batch system or the
-    /// user's options already do.
+    /// Returns `None` if the batch system or the user's options take care of the environment.
     fn exported_names<'a>(&self, _definition: &'a Definition) -> Option<Vec<&'a str>> {
         None
     }
 
-    /// Returns whether each worker has a host whose size the pool cannot choose.
+    /// Returns whether each worker gets a whole host, whose size the pool cannot choose.
     fn has_whole_hosts(&self) -> bool {
         false
     }
@@ -129,8 +129,8 @@ pub trait Handler {
         15_000
     }
 
-    /// Returns the paths of the executable and the identity file on the job's host, for systems
-    /// without a shared directory.
+    /// Returns the paths of the job's own copies of the `muster` executable and of the worker's
+    /// credentials. Only needed for systems without a shared directory.
     fn own_files(&self, _version: &str) -> Option<(String, String)> {
         None
     }
@@ -157,13 +157,13 @@ pub trait Handler {
         None
     }
 
-    /// Returns whether a worker can find out what its job was granted.
+    /// Returns whether a worker can find out which resources its job was granted.
     fn reports_grant(&self) -> bool {
         false
     }
 
-    /// Returns the command that prints the names of all hosts. Only needed if the batch system
-    /// rejects a job that excludes an unknown host.
+    /// Returns the command that prints the names of all nodes. Only needed if the batch system
+    /// rejects a job that excludes an unknown node.
     fn nodes(&self, _definition: &Definition) -> Option<CommandLine> {
         None
     }

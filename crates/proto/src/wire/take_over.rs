@@ -30,11 +30,12 @@ pub struct CopyStarted {
 
 impl CopyStarted {
     /// Returns a worker's or foreman's reply to this frame, if one is needed. `known_epoch` is the
-    /// master's epoch as the receiver knows it, and `known_for` is how long ago the receiver first
-    /// saw that epoch.
+    /// epoch of the master that the receiver has served so far, and `known_for` is how long ago the
+    /// receiver first saw that epoch.
     ///
-    /// If the sender took over more recently than that, it wins, and needs an epoch of at least
-    /// `known_epoch + TAKE_OVER_EPOCHS`. A reply is needed only if the sender's epoch is lower.
+    /// If the sender took over more recently than that, it wins. Its epoch must then be at least
+    /// `TAKE_OVER_EPOCHS` ahead, so that the replaced master cannot catch up by restarting. The
+    /// reply asks for that epoch, unless the sender has already reached it.
     pub fn reply(&self, known_epoch: Epoch, known_for: Span) -> Option<RaiseEpoch> {
         let is_newer_takeover = self.take_over_age.is_some_and(|age| age < known_for);
         let epoch = Epoch(known_epoch.0.saturating_add(TAKE_OVER_EPOCHS));

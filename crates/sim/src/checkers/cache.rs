@@ -1,15 +1,12 @@
 //! Checks that foremen and workers keep every file that a lease or result needs. Also finds the
 //! unneeded files, because their total size must stay within the cache limit.
 //!
-//! A lease is a task that was assigned to a foreman or worker. A task is "leased ahead" if it is
-//! assigned before its predecessors have ended. An actor is a simulated process; in the maps below,
-//! the first `ActorId` is the foreman or worker that holds the files.
+//! For example, a worker that has been assigned a task holds a *lease* on it, and must keep the
+//! task's inputs until the lease ends.
 //!
 //! The checker only observes events, so it cannot always tell whether a lease still exists. For
 //! example, a worker may or may not have dropped a recalled task. Such a lease is *uncertain*: its
 //! inputs may be either kept or deleted.
-//!
-//! The simulator itself checks that a file is fetched once, however many tasks wait for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,6 +25,9 @@ use crate::actor::{ActorId, Observation, OperatorAction};
 use crate::checkers::{ActorsByRole, Findings};
 
 /// The files that foremen and workers need, according to the frames that they received.
+///
+/// An actor is a simulated process. In each key, the first `ActorId` is the foreman or worker that
+/// holds the files.
 #[derive(Debug)]
 pub struct CacheChecker {
     foremen: BTreeSet<ActorId>,
@@ -60,13 +60,13 @@ pub struct CacheChecker {
     worker_labels: BTreeMap<ActorId, BTreeSet<String>>,
     /// Files of results that no parent has acknowledged.
     unacknowledged_results: BTreeMap<(ActorId, AttemptId), Vec<Digest>>,
-    /// The result files that each actor has held, by task. Tasks that are leased ahead may read
-    /// them.
+    /// The result files that each actor has held, by task. A leased task may need the files of its
+    /// predecessors.
     outputs: BTreeMap<(ActorId, TaskKey), BTreeSet<Digest>>,
     /// Outputs that are retained at foremen, and the master that they are retained for.
     site_outputs: BTreeSet<(ActorId, MasterId, Digest)>,
-    /// The files in unanswered `WriteData` requests, keyed by `(foreman, parent, request ID)`. A
-    /// duplicated request has two entries.
+    /// The files that a foreman was asked to write to its site's storage, until it answers. Keyed
+    /// by `(foreman, parent, request ID)`. If a request arrives twice, its file is listed twice.
     pending_writes: BTreeMap<(ActorId, ActorId, u64), Vec<Digest>>,
 }
 
@@ -285,8 +285,8 @@ impl CacheChecker {
             self.terminating_actors.insert(actor);
         }
         match action {
-            // The default rules lift all restrictions. The `reserve` setting is no restriction, so
-            // the comparison ignores it.
+            // The default rules lift all restrictions. Ignore `reserve`, which only says how much
+            // work the site holds in case its master becomes unreachable.
             OperatorAction::SetRules(rules)
                 if **rules
                     == (SiteRules {
@@ -334,9 +334,9 @@ impl CacheChecker {
                     self.site_outputs.remove(&(actor, master, digest));
                 }
             }
-            // The result was already added when it was reported. Add it again for this order of
-            // events: the foreman releases a result, a child reports it a second time, and only
-            // then does the `Released` record become durable and remove it here.
+            // `frame_received` has already added these results, but a late `Released` record may
+            // have removed them again. That happens if the foreman releases a result, and a child
+            // reports it a second time before the `Released` record is durable.
             Ok(SpoolEvent::Spooled(results)) => {
                 for result in results {
                     self.result_held(actor, result.attempt, &result.ran);
@@ -458,8 +458,8 @@ impl CacheChecker {
         }
     }
 
-    /// Marks the unstarted leases of updated tasks as uncertain. The foreman or worker drops such a
-    /// lease first, and reports that only later.
+    /// Handles tasks whose options were revised. Their unstarted leases become uncertain, because
+    /// the foreman or worker drops them at once but reports that only later.
     fn tasks_revised(&mut self, to: ActorId, revise: &muster_proto::wire::Revise) {
         for &(task, attempt_no) in &revise.attempts {
             let key = TaskKey {
@@ -527,7 +527,7 @@ impl CacheChecker {
                         ..key
                     })
                     .collect(),
-                // A task that is leased ahead may lose its lease when any of its predecessors ends.
+                // A task that waits for predecessors may lose its lease when one of them ends.
                 certainty: if may_be_refused || !task.body.dependencies.is_empty() {
                     Certainty::Uncertain
                 } else {
@@ -567,6 +567,7 @@ impl CacheChecker {
         }
     }
 
+    /// Removes a lease. If it had replaced an earlier lease, restores that lease as uncertain.
     fn lease_ended(&mut self, holder: ActorId, key: TaskKey, attempt_no: AttemptNo) {
         let lease_key = (holder, key);
         let lease = self.leases.get(&lease_key);

@@ -2,8 +2,10 @@
 //! workers.
 //!
 //! An actor is one simulated process. A scenario table such as `[[site]]` with `count = 3` creates
-//! three actors, and the table is their "kind". A channel is a resource with limited bandwidth,
-//! such as one direction of a link or a disk.
+//! three actors of one *kind*, which has the table's name.
+//!
+//! Disks and network links are modelled as *channels* of limited bandwidth. A link has one channel
+//! for each direction.
 
 use std::collections::BTreeMap;
 
@@ -41,7 +43,7 @@ struct ScenarioBuilder<'a> {
     recorded_work: &'a [RecordedWork],
     world: World<RoleMachine, RunMetrics>,
     actors_by_name: ActorsByName,
-    /// The actors of each `[[master]]` and `[[site]]` table, with their channels.
+    /// The actors of each `[[master]]` and `[[site]]` table, each with the link to its children.
     actors_by_kind: BTreeMap<String, Vec<(ActorId, LinkChannels)>>,
     /// Each master's relative share of a site, in thousandths. Has only the masters for which the
     /// scenario sets a weight.
@@ -64,7 +66,7 @@ pub(super) fn build_world(
     for work in &scenario.work {
         work.kinds()
             .iter()
-            .for_each(|kind| metrics.add_category(&kind.category));
+            .for_each(|task_settings| metrics.add_category(&task_settings.category));
     }
     for work in recorded_work {
         metrics.add_category(&work.template.category);
@@ -107,17 +109,18 @@ pub(super) fn build_world(
 /// therefore a sixtieth of the mean run time, clamped to between one and five seconds. Scenarios
 /// whose submits or events span more than a day always use five seconds.
 fn poll_interval(scenario: &Scenario) -> Span {
-    // Run times come either from a job list or from a distribution.
+    // A `[[work]]` table has either a job list or a distribution of run times. Use the table with
+    // the longest mean.
     let mean_us = |work: &WorkSpec| {
         let listed = work.listed().iter().map(|job| job.run_time.0 / work.tasks);
         listed.sum::<u64>().max(work.run_time.mean().0)
     };
-    let longest_us = scenario.work.iter().map(mean_us).max().unwrap_or(0);
-    let is_long = scenario.last_action_at().0 > Span::secs(86_400);
-    if is_long {
+    let longest_mean_us = scenario.work.iter().map(mean_us).max().unwrap_or(0);
+    let spans_over_a_day = scenario.last_action_at().0 > Span::secs(86_400);
+    if spans_over_a_day {
         INTERVAL_MAX
     } else {
-        Span(longest_us / 60).clamp(Span::secs(1), INTERVAL_MAX)
+        Span(longest_mean_us / 60).clamp(Span::secs(1), INTERVAL_MAX)
     }
 }
 
@@ -157,6 +160,7 @@ fn world_config(scenario: &Scenario, options: &RunOptions) -> WorldConfig {
         } else {
             u64::MAX
         },
+        // In effect, turn off the periodic checks of the state machines' invariants.
         check_interval: u64::MAX,
         ..WorldConfig::default()
     }
@@ -343,8 +347,8 @@ impl ScenarioBuilder<'_> {
     fn add_users(&mut self) -> u64 {
         let kind_id = self.world.observer.add_kind("users", ActorLevel::User);
         let (mut task_count, all_work) = (0, &self.scenario.work);
-        // Each user needs a unique session number. An owner gets its master's actor ID plus 1. With
-        // 5 masters and foremen that is at most 5, so the other users get 6, 7 and so on.
+        // Each user needs a unique session number. An owner gets its master's actor ID plus 1,
+        // which is at most the number of actors so far. Other users get the numbers above that.
         let mut last_session = self.actors_by_name.len() as u64;
         for spec in &self.scenario.masters {
             let master_work = || all_work.iter().filter(|work| work.is_for(&spec.name));

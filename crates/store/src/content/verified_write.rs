@@ -1,7 +1,10 @@
 //! Verifies an incoming stream of file parts, and writes them into a partially received file.
 //!
-//! The stream walks the file's BLAKE3 tree in pre-order. Each item is either a pair of child hashes
-//! or a 16 KiB group of data, and is checked against a hash from an earlier item or the digest.
+//! A file's BLAKE3 digest is the root of a hash tree. Each inner node is a *pair* of child hashes,
+//! and each leaf is a *group* of 16 KiB of data. The stream's items are these nodes in pre-order,
+//! so the first item can be checked against the digest, and every other item against its parent.
+//!
+//! Groups are written to the file itself, and pairs to a separate *proof file*.
 
 use std::io::{self, IoSlice};
 use std::sync::Arc;
@@ -19,6 +22,7 @@ use crate::sparse::is_zero;
 #[derive(Debug)]
 pub struct VerifiedWriter {
     partial: Arc<Partial>,
+    /// Describes the items that are expected after `next`.
     items: ResponseIter,
     next: Option<BaoChunk>,
     /// A stack of the expected hashes, with the next item's hash on top.
@@ -145,7 +149,7 @@ struct WriteBatch<'a, 'p> {
     group_starts: Vec<ChunkNum>,
     slices: Vec<IoSlice<'a>>,
     pending_bytes: u64,
-    /// Offset of the first pair.
+    /// The offset of `pairs` in the proof file.
     pairs_offset: u64,
     pairs: Vec<u8>,
     written_bytes: u64,

@@ -86,8 +86,8 @@ fn modified_input_cases() -> Vec<Case> {
     ]
 }
 
-/// Cases in which a root task tampers with `../copies`, where the slot caches private copies of
-/// large inputs.
+/// Cases in which a task that runs as root tampers with `../copies`. There, each worker slot keeps
+/// its private copies of large inputs for later tasks.
 fn private_copy_cases() -> Vec<Case> {
     vec![
         case("input/copies-removed", "rm -r ../copies", &[]).needs(Root),
@@ -135,6 +135,7 @@ fn tampered_idle_copy_is_not_reused() {
     let mut fixture = Fixture::new("lent");
     let assert_input_is_intact = |fixture: &mut Fixture| {
         let mut run = fixture.build_run("cat large", &[]);
+        // A large input with an explicit mode and time gets a private copy in `../copies`.
         for input in &mut run.inputs {
             input.kind = InputKind::File(FileAttributes {
                 mode: 0o644,

@@ -1,5 +1,9 @@
 //! Tests for expanding a command and its argument lists (*sources*) into tasks. The syntax is GNU
 //! parallel's, and `e` stands for any program.
+//!
+//! `::: a b` lists arguments, and `:::: FILE` reads them from a file. Several sources give one task
+//! per combination, unless `:::+` or `::::+` links a source to the previous source. In the command,
+//! `{}` stands for all of a task's arguments, `{2}` for the second, and `{#}` for the task number.
 
 use std::io;
 
@@ -192,6 +196,8 @@ fn placeholders_in_arguments_are_not_expanded() {
 
 #[test]
 fn placeholders_refer_to_columns_by_name() {
+    // A CSV file with a byte order mark, spaces around a column name, an empty row and quoted
+    // cells. `{file.x.}` is the value of the column `file.x` without its extension.
     let text = "\u{feff}temp, file.x ,note\r\n300,a.pdb,\"said \"\"hi\"\", left\"\r\n\r\n310,b.pdb,\"two\nlines\"\n";
     let sources = table(text);
     let command = [
@@ -324,6 +330,8 @@ fn shell_line_is_split_into_words_as_in_bash() {
         };
         Vec::from_iter(words.iter().map(render)).join("|")
     };
+    // The words of nested commands are listed too. Operators, comments and words whose value is
+    // known only at run time, such as `$v/k`, are left out.
     for (text, expected) in [
         (
             "cat 'a b' <in|sort -k\"2\" &>out;x # no",
@@ -351,6 +359,7 @@ fn shell_line_is_split_into_words_as_in_bash() {
 
 #[test]
 fn a_separator_is_a_pattern_unless_every_entry_contains_it() {
+    // An entry is an argument to split, and `expected` is its parts joined with `|`.
     for (separator, entry, expected, warns) in [
         (" +", "a   b", "a|b", false),
         ("|", "a| b", "a|b", false),
@@ -359,6 +368,7 @@ fn a_separator_is_a_pattern_unless_every_entry_contains_it() {
         ("\\t", "a b\tc", "a b|c", false),
         ("\\s*,\\s*", "a , b", "a|b", false),
         ("||", "a||b", "a|b", false),
+        // This warns, because GNU parallel would take the separator as a pattern and split `a c`.
         (" | ", "a c | b", "a c|b", true),
     ] {
         let mut group = Group::from(Column::unnamed(vec![entry.to_owned()]));
@@ -373,6 +383,7 @@ fn a_separator_is_a_pattern_unless_every_entry_contains_it() {
     assert!(ColumnSeparator::parse("(?<=a),").is_err());
 }
 
+/// Parses CSV text whose first row names the columns.
 fn table(text: &str) -> ArgumentSources {
     let options = TableOptions {
         header: HeaderPlace::First,

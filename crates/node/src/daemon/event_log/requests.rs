@@ -1,4 +1,7 @@
 //! The thread that owns the event log. It appends events and answers users' queries.
+//!
+//! The event log is the history of tasks that users can query. It is separate from the journal,
+//! from which the master recovers its state after a crash.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -22,9 +25,9 @@ type TimedRequest = (LogRequest, u64);
 
 /// Sends requests to the thread that owns the log.
 ///
-/// An event is held back until its journal record is durable. Otherwise, a crash could lose the
-/// record of a task's outcome after that outcome was logged. The task would then finish again and
-/// be logged twice. A query waits for all earlier events.
+/// An event is held back until its journal record is durable. Otherwise, a crash could leave a
+/// task's outcome in the event log but not in the journal. The task would then finish again and be
+/// logged twice. A query waits for all earlier events.
 #[derive(Debug)]
 pub(in crate::daemon) struct EventLogHandle {
     requests: Sender<TimedRequest>,
@@ -35,7 +38,8 @@ pub(in crate::daemon) struct EventLogHandle {
 }
 
 impl EventLogHandle {
-    /// Starts the thread, which exits once the handle is dropped and everything is written.
+    /// Starts the thread, which exits once the handle is dropped and everything is written. `log`
+    /// is `None` if the master keeps no event log.
     pub(in crate::daemon) fn start(
         log: Option<EventLog>,
         disk: Disk,
@@ -91,6 +95,7 @@ impl LocalEffects<LogRequest> for EventLogHandle {
         self.requests.capacity().saturating_sub(self.held.len()) < QUEUED_MAX / 8 * 7
     }
 
+    /// Passes held requests to the thread, now that the journal is durable up to record `lsn`.
     fn release(&mut self, lsn: Lsn) {
         let is_due = |(request, _): &&TimedRequest| match request {
             LogRequest::Add(entry) => entry.lsn <= lsn,

@@ -1,7 +1,8 @@
 //! Framing for the stream that carries a master's state to a standby or into a backup.
 //!
 //! The stream is a sequence of `CopyItem`s, such as journal records and file chunks, each followed
-//! by a length-prefixed payload. A backup ends with a checksum of all items.
+//! by a payload. Both the item and the payload are prefixed with their length, as a little-endian
+//! `u32`. A backup ends with a checksum of all items.
 
 use std::io::{self, Read, Write};
 
@@ -35,6 +36,7 @@ impl<W: Write> ItemWriter<W> {
         let length = u32::try_from(payload.len())
             .map_err(io::Error::other)?
             .to_le_bytes();
+        // `encode` adds the item's own length prefix.
         for part in [&copies::encode(item)[..], &length, payload] {
             if let Some(hasher) = &mut self.hasher {
                 hasher.update(part);
