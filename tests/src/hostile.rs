@@ -64,13 +64,13 @@ fn peers_that_break_the_protocol_are_disconnected() {
     let mut master = Daemon::master(&fixture, "p");
     let address = master.address().parse().expect("an address");
     let mut refusals = RefusalLog::new(&fixture, &master);
-    for breach in protocol_violations()
+    for violation in protocol_violations()
         .into_iter()
         .chain(invalid_output_names())
     {
-        let credentials = issue(&fixture, breach.role);
-        let close_reason = block_on_with_timeout(send(address, &credentials, &breach.bytes));
-        let case = breach.case;
+        let credentials = issue(&fixture, violation.role);
+        let close_reason = block_on_with_timeout(send(address, &credentials, &violation.bytes));
+        let case = violation.case;
         // Also accept `Restarted`, because a peer that keeps sending after the close may get a QUIC
         // stateless reset.
         let is_disconnected = matches!(

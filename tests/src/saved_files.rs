@@ -38,16 +38,19 @@ fn edited_job_log_is_parsed_or_rejected() {
     };
     run("");
     let log = fixture.read("log");
+    // Other encodings and line endings are parsed.
     for variant in [
         utf_16(&log.replace('\n', "\r\n")),
         format!("\u{feff}{log}").into(),
         log.replace('\n', "\r").into(),
     ] {
         fixture.write("log", variant);
+        // The second run checks that the first run has left a readable log.
         for _ in 0..2 {
             assert_eq!(run("--resume-failed"), (Some(1), "b\n".to_owned()));
         }
     }
+    // Commas as separators, swapped column names and a non-numeric exit status are rejected.
     for variant in [
         log.replace('\t', ","),
         log.replace("Seq\tHost", "Host\tSeq"),
@@ -81,8 +84,10 @@ fn sand_finds_the_same_overlaps_in_every_fasta_variant() {
         .stdout;
     let texts = [
         plain.clone(),
+        // Pairs of names differ only after the space.
         fasta(|index| format!("run:{} {}", index / 2, index % 2)),
         fasta(|index| format!(" r{index}")),
+        // RNA has U in place of T.
         plain.replace('T', "u"),
         plain.replace('\n', "\r"),
         format!("\u{feff}{plain}"),
@@ -115,6 +120,7 @@ fn allpairs_handles_duplicate_entries_and_multiline_results() {
     for name in ["a", "b", "c", "d"] {
         fixture.write(name, format!("{name}\n"));
     }
+    // The two lists of files to compare. The first list names `a` twice.
     fixture.write("one", "a\nb\nc\na\n");
     fixture.write("two", "c\nd\na\nb\n");
     let table = |name: &str, options: &str| {
@@ -126,6 +132,7 @@ fn allpairs_handles_duplicate_entries_and_multiline_results() {
     let full_table = table("whole.csv", "");
     // `sort` prints `a` and `c` for three pairs: (a, c) twice, and (c, a) once.
     assert_eq!(full_table.matches("\"a\nc\"").count(), 3, "{full_table}");
+    // No cell is empty.
     assert!(
         !full_table.contains(",,") && !full_table.contains(",\r"),
         "{full_table}"

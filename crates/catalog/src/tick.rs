@@ -20,6 +20,7 @@ impl CatalogReplica {
     /// Processes the inputs since the last tick.
     pub(crate) fn tick(&mut self, now: Time, out: &mut Vec<ReplicaOutput>) {
         self.needs_tick = false;
+        // A new journal starts with a `Created` record.
         if std::mem::take(&mut self.is_journal_new) {
             self.lsn.0 += 1;
             out.push(ReplicaOutput::Record(self.first_record.clone()));
@@ -33,6 +34,8 @@ impl CatalogReplica {
         }
         self.answer_expired(now, out);
         if self.is_leader() {
+            // Remove the registrations whose leases were not renewed. No request waits for these
+            // commands, so their request id is `None`.
             let expiries = self.leases.take_expired(now);
             self.internal_commands
                 .extend(expiries.into_iter().map(|command| (None, command)));
@@ -64,12 +67,13 @@ impl CatalogReplica {
         // `outgoing` holds the old voters while a membership change is in progress.
         let is_sole_voter =
             self.membership.voters == [self.id] && self.membership.outgoing.is_empty();
+        // A replica must not start an election until its log is durable, because the Raft library
+        // panics if a leader is elected with an unsynced log.
         if self.is_leader() {
             self.raft_node.tick();
         } else if self.is_log_durable() && is_sole_voter {
             // A sole voter campaigns immediately. This fails only while a membership change is
-            // unapplied, and the next tick tries again. Like any replica, it first needs a durable
-            // log, because the Raft library panics if a leader is elected with an unsynced log.
+            // unapplied, and the next tick tries again.
             let _ = self.raft_node.campaign();
         } else if self.is_log_durable() {
             self.raft_node.tick();
@@ -220,7 +224,8 @@ impl CatalogReplica {
             // Ignore errors, which only mean a late response from a former member.
             let _ = self.raft_node.step(raft_message);
         }
-        // Flush early, so that the accumulated entries still fit in one journal record.
+        // Do not wait for the tick, so that the accumulated entries still fit in one journal
+        // record.
         if self.entry_bytes_this_tick > 4 * APPEND_BYTES_MAX {
             self.process_ready(now, out);
         }

@@ -1,7 +1,7 @@
 //! Polls a project's master for the data that the dashboard and `muster top` show.
 //!
 //! Two replies are polled: the cheap *overview*, and the more expensive full *status*, which also
-//! covers the sites. A *reader* is a view that calls `refresh`. Nothing is polled without readers.
+//! covers the sites. Nothing is polled unless a view calls `refresh`.
 
 use std::cell::{Cell, Ref, RefCell};
 use std::convert::Infallible;
@@ -49,7 +49,7 @@ impl ProjectFollower {
         }
     }
 
-    /// Polls the master whenever a reader requests fresh data.
+    /// Polls the master whenever a view requests fresh data.
     pub async fn run(&self) -> Infallible {
         let overviews = self.overview_poll.serve(async || {
             if let Err(error) = self.fetch_overview().await {
@@ -111,7 +111,7 @@ impl ProjectFollower {
         }
     }
 
-    /// Like `refresh`, but also waits for the full status, which the link and cache views need.
+    /// Like `refresh`, but also waits for the full status, for views with details of sites.
     pub(crate) async fn refresh_status(&self) {
         self.refresh().await;
         let age_max = self.project().status_interval().min(STATUS_AGE_MAX);
@@ -131,7 +131,7 @@ impl ProjectFollower {
         Duration::from_millis(workers.saturating_mul(2).clamp(1_000, 10_000))
     }
 
-    /// Sends any other request to the master. Returns `None` on an error or timeout.
+    /// Requests details that are not polled or cached. Returns `None` on an error or timeout.
     pub(crate) async fn request_details<T>(
         &self,
         request: impl AsyncFnOnce(&Client) -> Result<T, ClientError>,
@@ -171,6 +171,7 @@ impl ProjectFollower {
             let mut project = self.project.borrow_mut();
             (project.history, project.failures) = (history, Vec::new());
             project.commands.clear();
+            // Reset the count, so that the failures are fetched again.
             self.last_failures_fetch.take();
         }
         self.project.borrow_mut().set_overview(overview);
@@ -200,7 +201,7 @@ impl ProjectFollower {
         Ok(())
     }
 
-    /// Fetches the command line of each new submit's first task.
+    /// Fetches the command line of the first task of each new submission.
     async fn fetch_commands(&self, client: &Client) -> Result<(), ClientError> {
         let new_tasks: Vec<TaskId> = {
             let project = &mut *self.project.borrow_mut();

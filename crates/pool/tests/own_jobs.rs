@@ -1,5 +1,9 @@
-//! Tests that a pool cancels only its own jobs, and counts each job towards its limit until the job
-//! disappears from the listing (guarantee B1).
+//! Tests that a pool cancels only its own batch jobs, and counts each job towards `max_workers`
+//! until Slurm no longer lists the job. The prefix `b1_` refers to guarantee B1 in
+//! `docs/reference/guarantees.md`.
+//!
+//! In these tests, the pool names its first job `muster-p-0a-1`, and Slurm gives it the id 7. The
+//! job `thesis` has the same id, but does not belong to the pool.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +13,7 @@ use muster_pool::{
 use muster_proto::Resources;
 use muster_proto::wire::WaitingTasks;
 
-/// A Slurm pool with many waiting tasks.
+/// A Slurm pool with a limit of one worker, and many waiting tasks.
 struct PoolFixture {
     definition: Definition,
     pool: Pool,
@@ -90,6 +94,7 @@ impl PoolFixture {
 #[test]
 fn b1_a_job_is_cancelled_at_its_own_cluster_and_under_its_name() {
     let mut fixture = PoolFixture::new(&["-M", "other"]);
+    // `sbatch` prints the job id and the cluster.
     fixture.submit("7;other\n");
     let list_commands =
         fixture
@@ -230,6 +235,7 @@ fn options_that_break_job_tracking_are_refused() {
 
 #[test]
 fn full_pool_cancels_an_undersized_idle_worker() {
+    // The worker has one core, so it is cancelled only if the waiting tasks need two.
     for (cores, cancelled) in [(1, 0), (2, 1)] {
         let mut fixture = PoolFixture::new(&[]);
         fixture.submit("7\n");
@@ -278,8 +284,8 @@ fn charged_time_follows_the_slurm_listing() {
         mut pool,
         now,
     } = fixture;
-    // `seconds` is the 4-core job's total run time. The job is requeued after 15 s, and Slurm then
-    // counts from zero again, so the last total is 15 s + 90,001 s.
+    // The 4-core job is requeued after 15 s, and Slurm then counts `run_time` from zero again.
+    // `seconds` is the expected total of both runs: in the last row, 15 s + 25 h + 1 s.
     for (state, run_time, seconds) in [
         ("RUNNING", "0:15", 15),
         ("RUNNING", "0:15", 15),

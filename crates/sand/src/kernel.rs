@@ -4,7 +4,8 @@
 //! The list contains groups of reads in the packed format of the `reads` module. A group is one
 //! read, its partner reads, and a line `>>`. Each partner shares a k-mer (a run of k bases) with
 //! the first read. The partner's metadata ends with three numbers from [`crate::filter`]: the
-//! direction, and the k-mer's position in each of the two reads.
+//! direction (-1 if the partner comes from the opposite strand, otherwise 1), and the k-mer's
+//! position in each of the two reads.
 
 use std::io::{BufRead, Write};
 
@@ -15,11 +16,12 @@ use crate::record;
 /// How reads are aligned.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Kind {
-    /// Local alignment (Smith-Waterman).
+    /// Local alignment (Smith-Waterman): the best-matching parts of the two reads.
     Parts,
-    /// Overlap alignment: a suffix of one read against a prefix of the other.
+    /// Overlap alignment of the reads' ends: a suffix of one read against a prefix of the other.
     Ends,
-    /// Overlap alignment within a band around the shared k-mer.
+    /// Overlap alignment that searches only a diagonal band of the score matrix, around the shared
+    /// k-mer.
     #[default]
     Band,
 }
@@ -114,8 +116,8 @@ fn align(
         second.bases.reverse();
         second.bases.iter_mut().for_each(|base| *base = 3 - *base);
     }
-    // In titles, "sw" stands for Smith-Waterman and "ps" for prefix-suffix.
-    let (method, name) = match (options.kind, shared_kmer) {
+    // "sw" stands for Smith-Waterman and "ps" for prefix-suffix.
+    let (method, method_name) = match (options.kind, shared_kmer) {
         (Kind::Parts, _) => (Method::Parts, "sw"),
         (Kind::Ends, _) => {
             let min = options.min_length;
@@ -144,11 +146,13 @@ fn align(
         let result = match options.format {
             Format::Messages => record::write_message(output, &alignment, names, is_reverse),
             Format::Lines => record::write_line(output, &alignment, names, is_reverse),
-            Format::Alignments => record::write_title(output, &alignment, names, name)
+            Format::Alignments => record::write_title(output, &alignment, names, method_name)
                 .and_then(|()| record::write_alignment(output, &alignment, reads)),
-            Format::Scores => record::write_title(output, &alignment, names, name).and_then(|()| {
-                record::write_matrix(output, &ScoreMatrix::new(reads, method), reads)
-            }),
+            Format::Scores => {
+                record::write_title(output, &alignment, names, method_name).and_then(|()| {
+                    record::write_matrix(output, &ScoreMatrix::new(reads, method), reads)
+                })
+            }
         };
         result.map_err(ReadsError::from)?;
     }

@@ -11,8 +11,8 @@ use muster_proto::{Span, TaskKey, Time};
 
 use crate::{ChildId, Placement, Scheduler};
 
-/// Searches for tasks to recall shortly after each change. While it keeps finding the same tasks,
-/// it repeats the recall with exponential back-off.
+/// Searches for tasks to recall for as long as a child may hold unstarted tasks. While it keeps
+/// finding the same tasks, it repeats the recall with exponential back-off.
 #[derive(Debug, Default)]
 pub struct RecallTimer {
     /// The earliest time for the next search. Searches are rate-limited because they visit every
@@ -20,15 +20,17 @@ pub struct RecallTimer {
     next_search: Time,
     /// When the timer next fires. `None` if no child can have unstarted tasks.
     due: Option<Time>,
-    /// When to recall the same tasks again. `backoff` is the current back-off interval.
+    /// When to recall the same tasks again.
     next_repeat: Time,
+    /// The current interval between recalls of the same tasks.
     backoff: Span,
     /// The tasks from the latest recall that have not been returned yet.
     last_recall: BTreeSet<Placement>,
     /// The tasks from the recall before that, whose replies may still be in flight.
     previous_recall: BTreeSet<Placement>,
     /// Tasks that were recalled outside the periodic search. This happens when a larger task needs
-    /// the worker, when inputs arrive too slowly, or when this foreman's parent recalls the task.
+    /// the worker, when inputs arrive too slowly, or when the parent is a foreman and its own
+    /// parent recalls the task.
     other_recalls: BTreeSet<Placement>,
 }
 
@@ -104,9 +106,6 @@ impl RecallTimer {
         loss: Loss,
         sched: &Scheduler,
     ) -> bool {
-        // A child that is shutting down also returns tasks that had started, and those must not
-        // count. Such a child first stops accepting tasks, so the `is_open` check below is false
-        // for it.
         let returned = Placement { key, child };
         let was_recalled = [
             &mut self.last_recall,
@@ -120,6 +119,8 @@ impl RecallTimer {
         was_recalled
             && sched.speculative_child_of(key).is_none()
             && matches!(loss, Loss::Evicted | Loss::Returned)
+            // A child that is shutting down also gives back tasks that had started. It is no longer
+            // open for new tasks by then, so this check excludes it.
             && sched.is_open(child)
     }
 }

@@ -1,4 +1,4 @@
-//! The options that `sbatch` and `srun` share.
+//! The options shared by Muster's replacements for Slurm's `sbatch` and `srun`.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -104,6 +104,7 @@ impl JobOptions {
     /// base name of `command`.
     pub fn job(&self, command: &str) -> Result<SbatchJob> {
         let size = &self.size.0;
+        // `--nodes` has the form `MIN[-MAX]`.
         let min_nodes = self
             .nodes
             .as_deref()
@@ -115,7 +116,7 @@ impl JobOptions {
             min_nodes.is_none_or(|least| least == "1") && !needs_several_nodes,
             "--nodes: Muster runs each job on one node"
         );
-        // Convert the struct to a map from option name to value, by way of JSON.
+        // Convert `self.labels` to a map from option name to value, by way of JSON.
         let labels: BTreeMap<String, Option<String>> =
             serde_json::from_value(serde_json::to_value(&self.labels)?)?;
         let mut job = SbatchJob {

@@ -7,9 +7,9 @@
 //! lower temperatures. Every rung still samples its own canonical ensemble (Sugita and Okamoto,
 //! Chem. Phys. Lett. 314:141, 1999).
 //!
-//! An [`Exchange`] lists the tasks of a round and takes their energies. Random numbers depend only
-//! on the seed, the round and the position, so replaying the same energies restores the same state.
-//! The caller decides what the tasks run.
+//! An [`Exchange`] lists the tasks of a round. The caller runs them and reports each replica's
+//! final energy. Random numbers depend only on the seed, the round and the replica or rung, so
+//! replaying the same energies restores the same state.
 
 mod draw;
 mod ladder;
@@ -21,7 +21,7 @@ pub use statistics::Statistics;
 
 use std::fmt;
 
-/// The parameters of an ensemble.
+/// The parameters of a replica exchange.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ExchangePlan {
     /// The temperatures, with one replica for each.
@@ -33,7 +33,7 @@ pub struct ExchangePlan {
     pub equilibration_rounds: u32,
 }
 
-/// A replica exchange ensemble between two rounds.
+/// The state of a replica exchange between two rounds.
 ///
 /// Rung `i` always has temperature `i` of the ladder and exactly one replica. The caller must
 /// supply each round's energies in task order.
@@ -160,11 +160,11 @@ impl Exchange {
         }
     }
 
-    /// Checks that the ensemble is physically plausible. Returns one sentence for each violation.
+    /// Checks that the results are physically plausible. Returns one sentence for each violation.
     ///
     /// The mean energy must rise from rung to rung, although a fall within twice the standard error
     /// is tolerated. It must rise significantly from the coldest rung to the hottest. Every pair of
-    /// neighbours must have both accepted and rejected a swap.
+    /// neighbours must have both accepted and refused a swap.
     pub fn check_physics(&self) -> Result<(), Vec<String>> {
         let faults = physics::faults(self.plan.ladder.temperatures(), &self.energies, &self.pairs);
         if faults.is_empty() {
@@ -215,7 +215,7 @@ pub struct RoundTask {
     /// The replica, named by the rung it started on.
     pub replica: usize,
     pub temperature: f64,
-    /// The seed of the simulation's noise, distinct for each task of an ensemble.
+    /// The seed of the simulation's noise, distinct for each replica and round.
     pub seed: u64,
     /// The state file from this replica's previous round, or `None` in the first round.
     pub state_in: Option<String>,

@@ -1,9 +1,10 @@
 //! Client sessions of the catalog. A session stores the reply to the client's last command, so that
 //! a retried command is applied only once (C10 in `docs/reference/guarantees.md`).
 //!
-//! A session's number is the log index of the command that opened it, so it is unique. Once a
-//! session has been evicted, its commands are refused, because the catalog no longer knows whether
-//! the last command was applied.
+//! A session's number is the Raft log index of the command that opened it, so it is unique.
+//!
+//! When there are too many sessions, the least recently used session is evicted. Its commands are
+//! then refused, because the catalog can no longer tell a retry from a new command.
 
 use std::cmp::Ordering;
 

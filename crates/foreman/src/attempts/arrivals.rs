@@ -85,7 +85,7 @@ impl SiteArrivals {
         was_missing
     }
 
-    /// Returns whether the list of complete results, which may have stale entries, is non-empty.
+    /// Returns whether any result is listed as complete. The entry may be stale.
     pub fn has_complete(&self) -> bool {
         !self.complete.is_empty()
     }
@@ -99,9 +99,8 @@ impl SiteArrivals {
     /// batching delay if it is not running.
     ///
     /// While tasks are queued at the site, delaying results leaves no slot idle. The delay is then
-    /// extended to an eighth of the first result's run time, up to `SITE_LINGER_MAX`. This only
-    /// helps if another result is expected during the delay, which takes more than eight running
-    /// tasks.
+    /// extended to an eighth of the first result's run time, up to `SITE_LINGER_MAX`, provided that
+    /// another result is expected within that time.
     pub fn is_batch_due(&mut self, now: Time, counts: Counts) -> bool {
         let first = self
             .complete
@@ -141,7 +140,8 @@ impl SiteArrivals {
             .inspect(|result| self.fetches.cancel(attempt, result))
     }
 
-    /// Defers the downloads of all results but one, to free disk space.
+    /// Handles a full disk: defers the downloads of all results but one, so that this result gets
+    /// the space to complete.
     ///
     /// Returns the files that were already downloaded for the deferred results. The caller must
     /// unpin them, so that the cache can evict them. A file that several results share is listed

@@ -45,6 +45,7 @@ fn first_result_wins_and_the_other_run_is_cancelled() {
         } else {
             (slow, quick)
         };
+        // The winner reports output file 1, and the loser later reports output file 2.
         harness.finish(winner, first(11), &[1]);
         let summary = summarize(&harness.take_frames(loser));
         assert_eq!(summary.cancelled, [first(11)]);
@@ -111,6 +112,7 @@ fn a_task_that_is_being_returned_gets_no_speculative_run() {
         },
     );
 
+    // The master asks for task 11 back before the task counts as slow.
     harness.receive(
         master,
         muster_proto::wire::Vacate {

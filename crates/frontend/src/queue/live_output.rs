@@ -1,4 +1,6 @@
 //! Streams the output of running tasks to local files or to the application.
+//!
+//! The output is polled from the master in *rounds*. Each call of `read_all` is one round.
 
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
@@ -26,7 +28,8 @@ pub struct WatchedOutput {
 pub enum OutputReceiver {
     /// A local file to which the output is copied.
     File(PathBuf),
-    /// The application, which collects the output with [`QueueState::take_written`].
+    /// The program that uses the queue, which collects the output with
+    /// [`QueueState::take_written`].
     Program,
 }
 
@@ -54,9 +57,10 @@ pub(super) struct WatchedTask {
 #[derive(Debug, Default)]
 pub struct LiveOutputReader {
     /// How much of each output has been received, by task number. Holds only the tasks that were
-    /// running in the last *round*, the last call of `read_all`.
+    /// running in the last round.
     running: BTreeMap<u64, Vec<OutputProgress>>,
-    /// The last task that was polled, after which the next round continues.
+    /// The number of the last task that was polled. Tasks that have not started are polled in
+    /// turns, and the next round continues after this task.
     last_polled: u64,
 }
 
@@ -68,8 +72,8 @@ struct OutputProgress {
 }
 
 impl LiveOutputReader {
-    /// Reads the watched outputs of running tasks once, and polls some of the tasks that were still
-    /// waiting.
+    /// Reads the watched outputs of running tasks once. Also polls some of the waiting tasks, in
+    /// case they have started.
     ///
     /// # Errors
     /// Fails if the master cannot be reached or refuses. A file that cannot be written is skipped;

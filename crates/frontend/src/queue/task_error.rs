@@ -31,7 +31,7 @@ pub enum TaskError {
 }
 
 impl TaskError {
-    /// Returns the stable name of the error's kind.
+    /// Returns the stable word that names the error's kind, such as `time_limit`.
     pub fn word(&self) -> &'static str {
         match self {
             TaskError::Failed(failure) => match failure {

@@ -1,5 +1,9 @@
 //! Tests for site outputs: files that the foreman retains at the site that produced them, instead
 //! of sending them to the master.
+//!
+//! In most tests, task 1 has produced a site output at the foreman `holder`, and task 2, the
+//! *reader*, needs that file as its input. An attempt is a pair of a task id and
+//! `attempt_no(epoch, n)`, where the epoch grows when the master restarts.
 
 use muster_master::MasterEvent;
 use muster_proto::limits::{FOREMAN_GRACE, SITE_OUTPUT_GRACE, UNNEEDED_GRACE};
@@ -24,8 +28,8 @@ impl Harness {
         link
     }
 
-    /// Returns a master and the links to foremen `f2` and `f1`, in that order. `f2` has run task 1
-    /// and holds its site output. The task's outcome is delivered.
+    /// Returns a master and the links to two foremen: `f2`, which has run task 1 and holds its site
+    /// output, and `f1`, which holds nothing. The user has received the outcome of task 1.
     pub fn with_output() -> (Harness, LinkId, LinkId) {
         let mut harness = Harness::new();
         harness.submit_tasks(template(0), 1);
@@ -64,6 +68,7 @@ impl Harness {
         );
     }
 
+    /// Reports that a reader's attempt has failed because `SITE_OUTPUT` was missing.
     pub fn fail_without_input(&mut self, link: LinkId, attempt: TaskAttempt) {
         let name = RelPath::new("in").expect("the path is valid");
         let end = AttemptEnd::Ran(ran(Err(Failure::InputMissing(name)), &[]));
@@ -90,11 +95,11 @@ pub fn retentions(frames: &[Frame]) -> Vec<(Retention, bool)> {
         let Frame::RetainFiles(retain) = frame else {
             return None;
         };
-        let [.., (file_digest, retentions)] = retain.files[..] else {
+        let [.., (file_digest, retention)] = retain.files[..] else {
             panic!("{retain:?}")
         };
         assert_eq!(file_digest, digest(SITE_OUTPUT));
-        Some((retentions, acked.is_some_and(|acked| index < acked)))
+        Some((retention, acked.is_some_and(|acked| index < acked)))
     });
     instructions.collect()
 }
@@ -128,9 +133,9 @@ fn a_result_that_is_arriving_is_not_run_again_when_the_input_is_back() {
     let attempt = harness.take_assigned(holder)[0];
     harness.disconnect(holder);
     harness.advance(FOREMAN_GRACE);
-    let second = harness.take_assigned(other)[0];
-    assert_eq!(second.0, attempt.0);
-    harness.fail_without_input(other, second);
+    let second_attempt = harness.take_assigned(other)[0];
+    assert_eq!(second_attempt.0, attempt.0);
+    harness.fail_without_input(other, second_attempt);
     assert_eq!(
         harness.take_assigned(other)[0].0,
         TaskId(3),
@@ -196,7 +201,7 @@ fn an_output_that_two_sites_have_made_stays_at_one_of_them() {
         // The last retention message is the one that applies.
         let last_retention = retentions(&harness.take_frames(other))
             .pop()
-            .map(|(retentions, _)| retentions);
+            .map(|(retention, _)| retention);
         let expected = if is_holder_disconnected {
             Retention::Kept
         } else {
@@ -240,6 +245,8 @@ fn task_runs_at_its_inputs_site_even_after_a_restart() {
     );
     assert_eq!(harness.take_assigned(other), []);
     let mut harness = harness.restart();
+    // Both foremen reconnect without task 2, so it is leased again. The new reader, task 3, shows
+    // that the master still knows which site has the input.
     let other = harness.add_foreman("f1");
     let holder = harness.add_foreman("f2");
     harness.advance(Span::secs(1));
@@ -297,6 +304,7 @@ fn a_site_output_is_freed_after_a_day_without_references() {
     let (mut harness, holder, _) = Harness::with_output();
     harness.take_frames(holder);
     harness.advance(Span(SITE_OUTPUT_GRACE.0 / 2));
+    // A reader refers to the output after half a day, so the day starts again.
     harness.submit_site_output_reader();
     let attempt = harness.take_assigned(holder)[0];
     harness.succeed(holder, attempt);
@@ -317,6 +325,7 @@ fn a_site_output_is_freed_after_a_day_without_references() {
 #[test]
 fn an_attempt_that_lacked_the_output_before_a_restart_does_not_fail_its_task() {
     let (mut harness, holder, other) = Harness::with_output();
+    // The holder offers no cores, so the reader goes to the other site.
     harness.offer(holder, 0);
     harness.submit_site_output_reader();
     let reader = harness.take_assigned(other)[0];
@@ -325,5 +334,6 @@ fn an_attempt_that_lacked_the_output_before_a_restart_does_not_fail_its_task() {
 
     harness.fail_without_input(other, reader);
 
+    // Only task 1 has an outcome.
     assert_eq!(harness.outcomes().len(), 1);
 }

@@ -11,7 +11,7 @@ use muster_transport::runtime::spawn_blocking;
 use super::describe_tasks;
 use crate::output::confirm;
 
-/// Returns the tasks that a command given the selector `all` should affect.
+/// Returns the tasks that a command should affect when the user has selected `all`.
 ///
 /// The project's owner can also affect other people's tasks. If any of those are unfinished, this
 /// function asks `question`. If the owner declines, it returns only the owner's unfinished tasks.
@@ -25,6 +25,7 @@ pub async fn confirm_others(
     if client.user().role != Role::User {
         return Ok(all);
     }
+    // Narrow the ranges to the task ids that the master has actually issued.
     let numbering = client.numbering().await?;
     let issued = all.iter().flat_map(|range| numbering.issued_in(*range));
     let issued: TaskSet = issued.map(|issued| issued.range()).collect();
@@ -48,6 +49,7 @@ pub async fn confirm_others(
         describe_tasks(&other_tasks)
     );
     let answer = spawn_blocking(move || confirm(question)).await;
+    // `None` means that there is no terminal to ask on, which counts as yes.
     Ok(if matches!(answer, Ok(None | Some(true))) {
         all
     } else {

@@ -321,7 +321,8 @@ impl Diagnostic for NoMarker {
 }
 
 impl TaskArgs {
-    /// Returns whether the tasks' arguments may come from a file.
+    /// Returns whether the tasks' arguments may come from a table. Here, a file with one argument
+    /// per line also counts as a table.
     pub fn has_table(&self) -> bool {
         self.each_line.is_some()
             || self.from_csv.is_some()
@@ -366,6 +367,7 @@ impl TaskArgs {
             options,
             result_paths: Vec::new(),
             row_options: self.row_options(),
+            // Unrelated to `--verbatim`: this field turns off `:::` and placeholders.
             is_verbatim: false,
             map: None,
             may_read_stdin: true,
@@ -407,7 +409,7 @@ impl TaskArgs {
         texts.into_iter().filter_map(keep_if_set).collect()
     }
 
-    /// Returns whether `--input .` is given.
+    /// Returns whether the whole current directory is uploaded (`--input .`).
     pub fn sends_whole_directory(&self) -> bool {
         self.inputs.iter().any(|path| is_current_dir(path))
     }

@@ -119,10 +119,11 @@ pub(crate) struct JournalState {
 /// Hands records to the journal's thread.
 #[derive(Debug)]
 pub(crate) struct JournalWriter {
+    /// The records that have not been passed to the thread yet.
     pending: Batch,
-    /// The last record passed to [`JournalWriter::record`].
+    /// The number of the last record passed to [`JournalWriter::record`].
     last: Lsn,
-    /// The size of all records so far.
+    /// The size of the records that this process has added, durable or not.
     recorded_bytes: usize,
     disk: Disk,
     jobs: SyncSender<Job>,
@@ -260,13 +261,13 @@ impl JournalWriter {
     /// Returns whether the backlog of unwritten records is so large that no more input should be
     /// accepted.
     pub(crate) fn is_full(&self) -> bool {
-        self.backlog_bytes() > PENDING_BYTES_MAX
+        self.backlog_bytes() > BACKLOG_BYTES_MAX
     }
 
     /// Returns whether the backlog of unwritten records is so large that no more tasks should
     /// start.
     pub(crate) fn is_behind(&self) -> bool {
-        self.backlog_bytes() > PENDING_BYTES_MAX / 3
+        self.backlog_bytes() > BACKLOG_BYTES_MAX / 3
     }
 
     /// Returns whether the journal's disk does not answer.
@@ -292,7 +293,8 @@ impl JournalWriter {
     }
 }
 
-/// The disks on which the journal's thread may stall.
+/// The disks on which the journal's thread may stall. `Disk::watch` runs a call and detects
+/// whether it hangs.
 struct Disks<'a> {
     journal: &'a Disk,
     store: Disk,
@@ -373,7 +375,7 @@ fn commit(
         batch.records().for_each(|record| backend.append(record));
     }
     disks.journal.watch(|| backend.commit()).or_else(|message| {
-        // If the disk is full, free the store's emergency space and try once more.
+        // If the disk is full, release the space that the store keeps in reserve, and retry.
         let has_freed_space =
             store.is_some_and(|store| store.record_if_disk_full() && store.release_reserve());
         if has_freed_space {
@@ -437,5 +439,6 @@ const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(20);
 /// recovers.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum size of the records waiting for the disk before results and submissions are held back.
-/// Each byte costs about three bytes of memory, because the state and the replies hold copies.
-const PENDING_BYTES_MAX: usize = 16 << 20;
+/// Each byte costs about three bytes of memory, because the state machine and its replies hold
+/// copies.
+const BACKLOG_BYTES_MAX: usize = 16 << 20;

@@ -15,8 +15,8 @@ pub(super) struct StallWatch {
     reported: DiskStalls,
     was_behind: bool,
     next_check: Time,
-    /// While true, links hold back results and submissions. Queries such as `status` still get
-    /// through.
+    /// Whether too many records wait to be written to the journal. Network links then hold back
+    /// incoming results and submissions, while queries such as `status` still get through.
     pub is_journal_full: watch::Sender<bool>,
 }
 
@@ -67,6 +67,7 @@ impl StallWatch {
     }
 }
 
+/// Returns the directories that are stalled in `left` but not in `right`.
 fn dirs_only_in<'a>(left: &'a DiskStalls, right: &DiskStalls) -> impl Iterator<Item = &'a str> {
     left.disks
         .iter()

@@ -6,7 +6,7 @@ use std::env;
 
 use muster_pool::BatchSystem;
 
-/// Variables needed to find executables and to connect to their servers.
+/// Variables needed to find the batch system's commands and to let them reach their servers.
 const COMMON_VARIABLES: [&str; 17] = [
     "PATH",
     "LD_LIBRARY_PATH",
@@ -38,7 +38,8 @@ const BATCH_PREFIXES: [&str; 9] = [
     "LSB_DEFAULT",
     "MUNGE_",
 ];
-/// Prefixes of variables that describe the shell's own batch job. They do not apply to other jobs.
+/// Prefixes of variables that describe the batch job in which the user's shell may be running. They
+/// are not saved, because they do not apply to the pool's jobs.
 const JOB_PREFIXES: [&str; 9] = [
     "SLURM_JOB",
     "SLURM_STEP",
@@ -52,7 +53,7 @@ const JOB_PREFIXES: [&str; 9] = [
 ];
 
 /// Returns the variables that a pool's commands need. AWS credentials are saved only for systems
-/// that use them, because jobs inherit the variables.
+/// that use them, because the pool's jobs inherit the variables and could read the credentials.
 pub fn pool_variables(system: &BatchSystem) -> BTreeMap<String, String> {
     let uses_aws = if let BatchSystem::Command { submit, .. } = system {
         submit.contains("aws")

@@ -35,7 +35,7 @@ use super::toy::{NodeOptions, World, digest_of, pattern, store_bytes};
 enum FirewallRule {
     Open,
     NoUdp,
-    /// Stalls a TCP connection at its first jumbo frame.
+    /// Passes only small TCP packets: a connection hangs once more than 8,000 bytes arrive at once.
     SmallTcpPackets,
     /// Closes each TCP connection after this many bytes.
     CutTcp(usize),
@@ -132,6 +132,8 @@ async fn closing_a_link_closes_its_tcp_streams() {
     assert_eq!(rest.err(), Some(TransferError::ConnectionLost));
 }
 
+/// Transfers a file under several firewall rules. Checks that TCP carried the whole file, or at
+/// least the bytes before the point where the firewall interfered.
 async fn check_route(route: Route) {
     let mut rng = Rng::new(route as u64);
     let offset = 20_000 + rng.below(4_000_000) as usize;

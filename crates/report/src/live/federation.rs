@@ -87,9 +87,8 @@ impl<'a> Federation<'a> {
         for (project, live) in reachable_projects {
             for summary in live.sites() {
                 let entry = sites.entry(&summary.site).or_insert_with(|| site(summary));
-                // Use this master's summary if it is the first master to report the site, which
-                // replaces the catalog's summary, or if the summary so far says that the site does
-                // not answer.
+                // The first master's summary replaces the catalog's. A later master's summary is
+                // used only if the previous one says that the site is silent (does not answer).
                 if entry.project_loads.is_empty() || entry.summary.is_silent {
                     entry.summary = summary;
                 }
@@ -161,7 +160,8 @@ impl<'a> Federation<'a> {
         warnings
     }
 
-    /// Returns whether a note is about a paused pool. Paused pools get a separate warning.
+    /// Returns whether a note (a warning from a project's master) is about a paused pool. Such
+    /// notes are skipped, because `warnings` already reports each paused pool under its site.
     fn is_about_paused_pool(&self, note: &Sentence<Note>) -> bool {
         self.sites.iter().any(|(name, site)| {
             let mut pools = site.summary.paused_pools.iter();
@@ -197,6 +197,7 @@ fn project_warnings(project: &LiveProject) -> Vec<String> {
         .into_iter()
         .flatten()
         .min();
+    // A `Span` holds microseconds.
     let certificate = time_to_expiry
         .filter(|time_to_expiry| time_to_expiry.0 / 1_000 <= WARNING_MS)
         .map(|time_to_expiry| {

@@ -1,18 +1,20 @@
 //! Estimates a task's turnaround at each site: the time from its lease to its delivered result. The
-//! estimates keep a slow site from holding up work that other sites could do (guarantee S4).
+//! estimates keep a slow site from holding up work that other sites could do (guarantee S4 in
+//! `docs/reference/guarantees.md`).
 //!
 //! ```text
-//! lease ──download──> start report ──run──> result ──upload──> delivered
-//!        site's link, inward       site's CPUs      site's link, outward
+//! lease ──download──> task starts ──run──> task ends ──upload──> result delivered
 //! ```
 //!
-//! The children (workers and foremen) at one site share the site's link, so they also share their
-//! measurements. `slow_sites` uses the estimate to decide where a task goes, and `overdue` to
-//! decide when the task moves.
+//! The download and the upload depend on the site's network link, and the run on its CPUs. All
+//! children (workers and foremen) at a site share these measurements. The `slow_sites` module uses
+//! the estimates to decide where a task goes, and `overdue` to decide when to take the task back.
 //!
-//! A class is a queue of tasks with equal requirements. Run times are recorded per category, which
-//! may cover several classes. A fetch is the download of one lease's inputs. A slowdown is the
-//! logarithm of the factor by which a site is slower, so 0 means "not slower".
+//! Callers ask about a *class*, a queue of tasks with equal requirements. Run times are recorded
+//! per *category* (by default, the program's name), which may cover several classes.
+//!
+//! CPU speeds are compared on a logarithmic scale. A site that takes four times as long as a fast
+//! site has a *slowdown* of `2 * DOUBLING`, and a site that is not slower has a slowdown of 0.
 
 mod cpu_speed;
 mod link_rate;
@@ -61,6 +63,7 @@ pub(super) struct Site {
     cpus: CpuSpeed,
 }
 
+/// The download of one lease's large inputs.
 #[derive(Clone, Debug)]
 pub(super) struct Fetch {
     pub site: u32,
@@ -80,7 +83,7 @@ pub(super) struct Upload {
     pub site: u32,
     pub since: Time,
     pub bytes: u64,
-    /// The task's class, to which the upload holds a reference.
+    /// The task's class. Classes are reference-counted, and the upload keeps this class alive.
     pub class: u32,
     /// Whether the task may still be run a second time elsewhere (a speculative copy).
     pub may_copy: bool,
@@ -138,7 +141,7 @@ impl Site {
         )
     }
 
-    /// Returns the bytes of the `inputs` that only one lease waits for.
+    /// Returns the bytes of the missing `inputs` that only one lease waits for.
     pub fn unshared_bytes(&self, inputs: &[FileRef]) -> u64 {
         sum_bytes(
             self.missing(inputs)
@@ -146,6 +149,7 @@ impl Site {
         )
     }
 
+    /// Returns the large `inputs` that the site has not received.
     pub fn missing(&self, inputs: &[FileRef]) -> impl Iterator<Item = FileRef> {
         inputs
             .iter()
@@ -351,8 +355,8 @@ impl Scheduler {
         let site = self.estimates.site(site);
         let upload_time = |bytes| site.upload.time_for(self.now, bytes, task.output_bytes);
         // The site's pending uploads and the results of its other leases use the link before this
-        // task's result. They are uploaded while this task runs, so only the longer of the two
-        // times counts.
+        // task's result. They are uploaded while this task runs, so this task's upload starts once
+        // both the run and those uploads have finished.
         let queued_upload_bytes = match task.output_bytes {
             0 => 0,
             bytes => bytes
@@ -366,7 +370,7 @@ impl Scheduler {
         } else {
             0
         });
-        let with_upload = |slowdown: i64| {
+        let turnaround_at = |slowdown: i64| {
             let run_time = Span(scale(task.run_time.0, percent_of(slowdown), 100));
             run_time.max(idle_time + upload_time(queued_upload_bytes))
                 + upload_time(task.output_bytes)
@@ -375,8 +379,8 @@ impl Scheduler {
         // A long task is two standard deviations above the mean, but at most four times as long.
         let two_deviations = 2 * task.variance.max(0).isqrt().min(DOUBLING);
         Turnaround {
-            usual: with_upload(slowdown),
-            long: with_upload(slowdown + two_deviations),
+            usual: turnaround_at(slowdown),
+            long: turnaround_at(slowdown + two_deviations),
         }
     }
 
@@ -477,8 +481,8 @@ impl Scheduler {
         }
     }
 
-    /// Returns whether the child should report when a leased task starts, so that its download can
-    /// be timed.
+    /// Returns whether a leased task awaits inputs whose download is being timed. The child should
+    /// then report when the task starts, which marks the end of the download.
     pub fn awaits_inputs(&self, key: TaskKey) -> bool {
         let fetch = || self.estimates.fetches.get(&self.tasks.find(key)?);
         !self.estimates.fetches.is_empty() && fetch().is_some_and(|fetch| !fetch.awaited.is_empty())

@@ -2,8 +2,7 @@
 //! that no worker is overcommitted.
 //!
 //! The scheduler leases tasks to its children. Here, a child with `id % 4 == 3` is a foreman, and
-//! the others are workers. A class is a set of tasks with equal requirements. A shape is one
-//! worker's total resources.
+//! the others are workers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -51,12 +50,12 @@ fn equal_seeds_give_equal_placements() {
     assert_ne!(placements(3), placements(4));
 }
 
-/// Whether the scheduler gets to measure run times, which enables prefetching.
+/// Whether the scheduler gets to learn run times, which enables prefetching.
 #[derive(PartialEq)]
 enum Learning {
     Yes,
-    /// No task completes, so the scheduler learns no run times. The test also skips the other two
-    /// ways to overfill a worker: shrinking the worker, and `adopt`.
+    /// No task completes, so the scheduler learns no run times. The test also never shrinks a
+    /// worker or calls `adopt`, because both can overcommit a worker even without prefetching.
     No,
 }
 
@@ -66,8 +65,10 @@ struct World {
     learning: Learning,
     rng_state: u64,
     now: Time,
+    /// The classes (sets of tasks with equal requirements), each with one task's request.
     classes: Vec<(ClassId, Resources)>,
-    /// Each child's workers, as `(shape, number of workers)`.
+    /// Each child's workers, as `(shape, number of workers)`. A shape is one worker's total
+    /// resources.
     shapes: BTreeMap<ChildId, Vec<(Resources, u32)>>,
     /// The tasks that should be queued, each with its index in `classes`.
     ready: BTreeMap<TaskKey, usize>,
@@ -167,7 +168,7 @@ impl World {
             3..=5 => (0..10).for_each(|_| self.submit()),
             6 => self.adopt(),
             7 => self.handle_stragglers(),
-            8 | 9 => (0..5).for_each(|_| self.end_random_lease()),
+            8 | 9 => (0..5).for_each(|_| self.advance_random_lease()),
             _ => drop(self.place()),
         }
         let counts = self.sched.counts();
@@ -290,6 +291,8 @@ impl World {
         self.leased.insert(key, (class, child));
     }
 
+    /// If a speculative copy of the task runs on another child, ends the original lease and keeps
+    /// the copy. Returns whether there was a copy.
     fn continue_with_copy(&mut self, key: TaskKey) -> bool {
         let copy = self.sched.end_original_lease(key);
         if let (Some(copy), Some((_, child))) = (copy, self.leased.get_mut(&key)) {
@@ -302,20 +305,20 @@ impl World {
         // Handle the other timers first, as a master's event loop does.
         self.sched.advance_drains(self.now);
         while self.place() == PlacementProgress::BudgetSpent {}
-        let late = self.sched.take_stragglers(self.now);
-        let found = late.aborted.len() + late.speculative_copies.len();
-        for copy in late.speculative_copies {
+        let stragglers = self.sched.take_stragglers(self.now);
+        let found = stragglers.aborted.len() + stragglers.speculative_copies.len();
+        for copy in stragglers.speculative_copies {
             let holder = self.leased[&copy.key].1;
             assert_ne!(holder, copy.child, "the copy runs on another child");
             assert_eq!(self.sched.speculative_child_of(copy.key), Some(copy.child));
         }
-        for late in late.aborted {
+        for aborted in stragglers.aborted {
             assert_eq!(
-                self.leased[&late.key].1, late.child,
+                self.leased[&aborted.key].1, aborted.child,
                 "a straggler is reported at the child that holds it"
             );
-            self.sched.remove(late.key);
-            self.requeue(late.key, Some(late.child));
+            self.sched.remove(aborted.key);
+            self.requeue(aborted.key, Some(aborted.child));
         }
         let due = self.sched.deadline();
         assert!(
@@ -324,7 +327,7 @@ impl World {
         );
     }
 
-    fn end_random_lease(&mut self) {
+    fn advance_random_lease(&mut self) {
         let n = self.random_below(self.leased.len().max(1) as u64) as usize;
         let Some((key, (_, child))) = self.leased.iter().nth(n).map(|(key, held)| (*key, *held))
         else {
@@ -363,7 +366,7 @@ impl World {
     fn place(&mut self) -> PlacementProgress {
         let mut out = Vec::new();
         let budget = 1 + self.random_below(40) as usize;
-        let placed = self.sched.place(budget, &OneFileEach, &mut out);
+        let progress = self.sched.place(budget, &OneFileEach, &mut out);
         assert!(out.len() <= budget, "placements stay within the budget");
         for placed in out {
             let class = self
@@ -379,7 +382,7 @@ impl World {
             self.leased.insert(placed.key, (class, placed.child));
             self.placements.push((placed.key, placed.child));
         }
-        placed
+        progress
     }
 
     fn assert_not_overcommitted(&self) {

@@ -1,5 +1,5 @@
-//! Dependencies of an ensemble (the tasks of one command) on earlier tasks, its *predecessors*, and
-//! the inputs that those tasks produce.
+//! Lets an ensemble (the tasks of one command) wait for earlier tasks, its *predecessors*, and use
+//! the files that they have made as inputs.
 
 use muster_proto::task_set::TaskSet;
 use std::collections::BTreeMap;
@@ -33,13 +33,14 @@ impl TaskDependency {
         }
     }
 
-    /// Returns the dependency of the task with this number.
+    /// Returns the dependency of the ensemble's task `number`, counted from 1.
     pub fn of_task(&self, number: u64) -> Option<Dependency> {
         match self {
             TaskDependency::Common(dependency) => Some(dependency.clone()),
             TaskDependency::Each(ranges) => {
-                let mut task_numbers = ranges.iter().flat_map(|(first, last)| first.0..=last.0);
-                let task = TaskId(task_numbers.nth(usize::try_from(number.checked_sub(1)?).ok()?)?);
+                let mut predecessor_ids = ranges.iter().flat_map(|(first, last)| first.0..=last.0);
+                let task =
+                    TaskId(predecessor_ids.nth(usize::try_from(number.checked_sub(1)?).ok()?)?);
                 Some(Dependency {
                     first: task,
                     last: task,
@@ -171,9 +172,10 @@ impl Ensemble {
     }
 }
 
-/// Returns the name of a predecessor's output that conflicts with one of `input_names` or with another
-/// predecessor's output. An output inside an input directory is not a conflict; it overwrites the
-/// file there.
+/// Returns the name of a predecessor's output that conflicts with one of `input_names` or with
+/// another predecessor's output. For example, the output `d` conflicts with both `d` and `d/x`.
+///
+/// The output `d/x` does not conflict with the input directory `d`; it overwrites the file there.
 pub(crate) fn find_name_conflict<'a>(
     dependencies: &'a [Dependency],
     input_names: &[RelPath],

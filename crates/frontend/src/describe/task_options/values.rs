@@ -29,7 +29,7 @@ pub fn parse_time(text: &str) -> Result<Span, String> {
     }
 }
 
-/// Parses a duration that may be zero.
+/// Parses a grace period, which may be zero.
 pub fn parse_grace(text: &str) -> Result<Span, String> {
     if quantity::parse_span(text) == Err(InvalidValue::ZeroTime) {
         return Ok(Span::ZERO);
@@ -104,7 +104,7 @@ pub fn parse_gpus(text: &str) -> Result<GpuAmount, String> {
     }
 }
 
-/// Parses `NAME=N`, an amount of a named resource such as a licence. `N` defaults to 1.
+/// Parses `NAME=N`, an amount of a counted resource such as a licence. `N` defaults to 1.
 pub fn parse_resource(text: &str) -> Result<(String, u32), String> {
     let (name, amount) = text.split_once('=').unwrap_or((text, "1"));
     if ["cores", "cpus", "gpu", "gpus", "memory", "mem", "disk"].contains(&name) {
@@ -116,7 +116,7 @@ pub fn parse_resource(text: &str) -> Result<(String, u32), String> {
     Ok((parse_name(name)?, amount))
 }
 
-/// Checks the limit on the number of named resources per task, worker or project.
+/// Checks the limit on the number of counted resources per task, worker or project.
 pub fn check_counted(resources: &Counted) -> Result<(), String> {
     resources
         .is_within()
@@ -135,7 +135,7 @@ pub fn parse_algorithm(text: &str) -> Result<Algorithm, String> {
 }
 
 /// Parses a multiple of the mean run time into a percentage. Rejects values below 1, which would
-/// make most attempts count as stragglers.
+/// make most attempts count as too slow.
 pub fn parse_multiple(text: &str) -> Result<u32, String> {
     let multiple = text.parse::<f64>().ok();
     multiple

@@ -1,7 +1,7 @@
 //! Parses workflows in WfFormat, the JSON format of the WfCommons project.
 //!
-//! Since version 1.5, the graph and the measurements are in separate sections. In version 1.4, each
-//! task contains both.
+//! Since version 1.5, the section `specification` holds the task graph, and `execution` holds the
+//! measurements, such as run times. In version 1.4, each entry of `tasks` contains both.
 
 use std::collections::BTreeMap;
 
@@ -83,6 +83,7 @@ pub(super) fn read(text: &str, defaults: &JobKind) -> Result<Vec<ParsedJob>, Inv
     );
     let job = |task: &Task, id: &String| {
         let measured = measurements.get(id).copied().unwrap_or(task);
+        // Version 1.5 lists the ids of a task's files; version 1.4 describes the files inline.
         let files = |ids: &[String], link: &str| {
             let listed = ids.iter().map(|id| (id, sizes.get(id).copied()));
             let inline = task
