@@ -1,5 +1,9 @@
 //! Tests guarantee U1: a command gives the same result under Muster as when it is typed in bash. If
 //! the result can differ, for example because a file is missing or discarded, Muster says so.
+//!
+//! As in GNU Parallel, `muster run 'echo {}' ::: a b` runs one task for each argument after `:::`,
+//! and `-k` prints their output in order. Unless `--in-place` is given, each task runs in a sandbox
+//! directory, which holds only the files that Muster has uploaded.
 
 use std::fs::{self, File};
 use std::os::unix::fs::symlink;
@@ -21,10 +25,12 @@ fn u1_a_line_runs_in_bash_unless_another_shell_is_chosen() {
         stdout_of("'[[ {} ]] && echo {}{1,2}' ::: 'a b'"),
         "a b1 a b2\n"
     );
+    // Bash expands `$N{1,2}` to `$N1 $N2`, which are both unset.
     assert_eq!(
         stdout_of("--env 'N={}' 'echo $N{1,2} {}{3,4}' ::: a"),
         "a3 a4\n"
     );
+    // By default, `echo` treats escapes as the host's `sh` does. `--shell bash` gives plain bash.
     assert_eq!(stdout_of(r#"'echo "a\tb"'"#), sh_stdout(r#"'echo "a\tb"'"#));
     assert_eq!(stdout_of(r#"--shell bash 'echo "a\tb"'"#), "a\\tb\n");
     assert_eq!(stdout_of("--shell sh 'echo $0'"), "sh\n");
@@ -71,6 +77,7 @@ fn u1_worker_without_bash_falls_back_to_sh_with_a_warning() {
 #[test]
 fn legacy_job_log_with_sh_commands_is_resumed() {
     let fixture = Fixture::new();
+    // An earlier release logged the task for `a b` in this form, so only `c` is left to run.
     let logged = r#"sh -c 'muster_1='\''a b'\''; echo "${muster_1}"'"#;
     let header = "Seq\tHost\tStarttime\tJobRuntime\tSend\tReceive\tExitval\tSignal\tCommand";
     fixture.write(
@@ -133,6 +140,7 @@ fn u1_wildcard_matches_are_uploaded_except_outputs() {
             ["2\n", "1\n"]
         );
     }
+    // Files that merely match a wildcard in `--output` are still uploaded.
     assert_eq!(
         stdout_of("--output '*.fq' 'cat {}_L*.fq | wc -l; touch {}.new.fq' ::: s1"),
         "2\n"
@@ -242,8 +250,8 @@ fn u1_each_hint_about_files_works_when_it_is_followed() {
         "hidden.sh",
         "echo reading data >&2; cat 'my conf.ini' INCAR",
     );
-    // Each command misses files at first. The columns are the command, a part of the resulting
-    // hint, and the output once the suggested options are added.
+    // Each command needs files that Muster does not upload. The columns are the command, a part of
+    // the resulting hint, and the output once the suggested options are added.
     for (line, mentioned, expected) in [
         (
             "'sh index.sh ref.fa | wc -l'",

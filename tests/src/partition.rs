@@ -1,5 +1,9 @@
 //! Tests network and transfer faults: links that are cut, lossy or slow, and files that change or
 //! are damaged in transit.
+//!
+//! A UDP proxy in front of the master injects the network faults. It also counts the bytes that
+//! pass `up` to the master and `down` from it. A `Ledger` is a file in which the tasks themselves
+//! log when they start and end.
 
 use std::fs::{self, OpenOptions};
 use std::io::Write;
@@ -21,14 +25,14 @@ use crate::wait::{LONG, SOON, sleep_for, until, until_true};
 /// (guarantee F2).
 #[test]
 fn a_cut_between_master_and_foreman_kills_no_task_and_runs_none_twice() {
-    let idle = Duration::from_secs(if is_soak() { 20 } else { 4 });
-    let fixture = Fixture::with_idle_timeout(idle);
+    let idle_timeout = Duration::from_secs(if is_soak() { 20 } else { 4 });
+    let fixture = Fixture::with_idle_timeout(idle_timeout);
     let mut master = Daemon::master(&fixture, "p");
-    let relay = proxy_with_seed(&mut master, 3);
-    let mut foreman = Daemon::foreman(&fixture, "campus", &[relay.address().to_string()]);
+    let proxy = proxy_with_seed(&mut master, 3);
+    let mut foreman = Daemon::foreman(&fixture, "campus", &[proxy.address().to_string()]);
     let _worker = Daemon::worker(&fixture, "w1", &foreman.address(), 4);
     let ledger = Ledger::new(&fixture);
-    let outage = idle * 5 / 2;
+    let outage = idle_timeout * 5 / 2;
 
     // Two tasks run from before the cut until after it; many start and end during the cut.
     let long_task_secs = outage.as_secs() + 2;
@@ -44,11 +48,11 @@ fn a_cut_between_master_and_foreman_kills_no_task_and_runs_none_twice() {
         .ended_with(0);
     until_true("four tasks run", SOON, || ledger.starts().len() == 4);
 
-    relay.cut();
+    proxy.cut();
     ledger.note("cut");
     sleep_for(outage);
     ledger.note("heal");
-    relay.restore();
+    proxy.restore();
 
     let outcomes = fixture
         .run("wait --project p --json", LONG)
@@ -80,7 +84,7 @@ fn a_cut_between_master_and_foreman_kills_no_task_and_runs_none_twice() {
 fn an_input_that_changes_during_its_transfer_is_never_a_mixture() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
-    let relay = proxy_with_seed(&mut master, 11);
+    let proxy = proxy_with_seed(&mut master, 11);
     let _worker = Daemon::worker(&fixture, "w1", &master.address(), 1);
     let changes: [Change; 6] = [
         ("other bytes where it was read", |path| flip_byte(path, 5)),
@@ -106,24 +110,25 @@ fn an_input_that_changes_during_its_transfer_is_never_a_mixture() {
         let name = format!("input.{n}");
         fixture.write(&name, Rng::new(20 + n as u64).bytes(LARGE_BYTES));
         let path = fixture.work().join(&name);
-        relay.set(NetworkConditions {
+        proxy.set(NetworkConditions {
             bytes_per_s: Some(SLOW_BYTES_PER_S),
             ..NetworkConditions::GOOD
         });
-        let before = relay.passed().up;
-        let address = relay.address().to_string();
+        let before = proxy.passed().up;
+        let address = proxy.address().to_string();
         let running = Running::start(
             fixture.muster(format!("run --quiet --master {address} -- cksum {name}")),
         );
         until_true("the upload has begun", SOON, || {
-            relay.passed().up - before > 2 << 20
+            proxy.passed().up - before > 2 << 20
         });
         // Pause the transfer, so that it cannot finish while the file is being changed.
-        relay.cut();
+        proxy.cut();
         change(&path);
-        relay.restore();
-        relay.set(NetworkConditions::GOOD);
+        proxy.restore();
+        proxy.set(NetworkConditions::GOOD);
         let result = running.finish(SOON);
+        // The task must see the file as it is after the change. A deleted file is an error.
         if path.exists() {
             assert_eq!(
                 result.ended_with(0).stdout,
@@ -143,17 +148,17 @@ fn an_input_that_changes_during_its_transfer_is_never_a_mixture() {
 fn an_interrupted_command_does_not_wait_for_its_transfers() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
-    let relay = proxy_with_seed(&mut master, 14);
+    let proxy = proxy_with_seed(&mut master, 14);
     fixture.write("input", Rng::new(70).bytes(LARGE_BYTES));
-    relay.set(NetworkConditions {
+    proxy.set(NetworkConditions {
         // The whole transfer would take four minutes.
         bytes_per_s: Some(LARGE_BYTES / 240),
         ..NetworkConditions::GOOD
     });
-    let address = relay.address().to_string();
+    let address = proxy.address().to_string();
     let mut running = Running::start(fixture.muster(checksum_command(&address, "input")));
     until_true("the upload has begun", SOON, || {
-        relay.passed().up > 256 << 10
+        proxy.passed().up > 256 << 10
     });
     let pid = Pid::from_child(running.child());
     kill_process(pid, Signal::INT).expect("the command is running");
@@ -166,8 +171,8 @@ fn an_interrupted_command_does_not_wait_for_its_transfers() {
 fn a_partial_input_that_is_damaged_on_disk_reaches_no_task() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
-    let relay = proxy_with_seed(&mut master, 12);
-    let worker = Daemon::worker(&fixture, "w1", &relay.address().to_string(), 1);
+    let proxy = proxy_with_seed(&mut master, 12);
+    let worker = Daemon::worker(&fixture, "w1", &proxy.address().to_string(), 1);
     let damages: [Change; 3] = [
         ("wrong byte", |path| flip_byte(path, 5)),
         ("truncated", |path| {
@@ -180,13 +185,13 @@ fn a_partial_input_that_is_damaged_on_disk_reaches_no_task() {
     for (n, (case, damage)) in damages.into_iter().enumerate() {
         let name = format!("input.{n}");
         fixture.write(&name, Rng::new(40 + n as u64).bytes(LARGE_BYTES));
-        relay.set(NetworkConditions {
+        proxy.set(NetworkConditions {
             bytes_per_s: Some(SLOW_BYTES_PER_S),
             ..NetworkConditions::GOOD
         });
         let running = Running::start(fixture.muster(checksum_command(&master.address(), &name)));
         damage(&wait_for_partial(&worker, 2 << 20));
-        relay.set(NetworkConditions::GOOD);
+        proxy.set(NetworkConditions::GOOD);
         let result = running.finish(SOON).ended_with(0);
         assert_eq!(result.stdout, fixture.cksum_of(&name), "{case}");
     }
@@ -217,6 +222,7 @@ fn a_damaged_input_in_the_cache_of_a_site_reaches_no_task() {
     fixture.write("input", Rng::new(60).bytes(LARGE_BYTES));
     let expected = fixture.cksum_of("input");
     for (n, (case, damage)) in damages.into_iter().enumerate() {
+        // The first round only fills the cache.
         if n > 0 {
             let cached = cached_input(&foreman);
             let writable = fs::Permissions::from_mode(0o644);
@@ -248,10 +254,10 @@ fn cached_input(foreman: &Daemon) -> PathBuf {
 fn a_killed_receiver_resumes_its_transfer() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
-    let relay = proxy_with_seed(&mut master, 13);
-    let mut worker = Daemon::worker(&fixture, "w1", &relay.address().to_string(), 1);
+    let proxy = proxy_with_seed(&mut master, 13);
+    let mut worker = Daemon::worker(&fixture, "w1", &proxy.address().to_string(), 1);
     fixture.write("input", Rng::new(50).bytes(LARGE_BYTES));
-    relay.set(NetworkConditions {
+    proxy.set(NetworkConditions {
         bytes_per_s: Some(2 << 20),
         ..NetworkConditions::GOOD
     });
@@ -260,16 +266,17 @@ fn a_killed_receiver_resumes_its_transfer() {
     // could finish between two polls, because the data after a lost packet is written in one burst.
     let partial = wait_for_partial(&worker, LARGE_BYTES / 2);
     worker.kill();
+    // The partial file's allocated 512-byte blocks show how much has arrived.
     let missing = LARGE_BYTES
         - fs::metadata(partial)
             .expect("the partial file is kept")
             .blocks()
             * 512;
-    let before = relay.passed().down;
+    let before = proxy.passed().down;
     worker.start();
     let result = running.finish(LONG).ended_with(0);
     assert_eq!(result.stdout, fixture.cksum_of("input"));
-    let resent = relay.passed().down - before;
+    let resent = proxy.passed().down - before;
     assert!(
         // Allow 1 MiB plus 1% of the file on top of the missing part.
         resent < missing + (1 << 20) + LARGE_BYTES / 100,
@@ -322,13 +329,13 @@ const SLOW_BYTES_PER_S: u64 = 4 << 20;
 fn a_network_that_loses_and_reorders_changes_no_result() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
-    let relay = proxy_with_seed(&mut master, 4);
-    relay.set(NetworkConditions {
+    let proxy = proxy_with_seed(&mut master, 4);
+    proxy.set(NetworkConditions {
         lost_permille: 50,
         jitter: Span::millis(20),
         ..NetworkConditions::GOOD
     });
-    let mut foreman = Daemon::foreman(&fixture, "campus", &[relay.address().to_string()]);
+    let mut foreman = Daemon::foreman(&fixture, "campus", &[proxy.address().to_string()]);
     let _worker = Daemon::worker(&fixture, "w1", &foreman.address(), 2);
     let ledger = Ledger::new(&fixture);
     // 300 kB in each direction for each task, with 5 % of the datagrams lost.

@@ -228,15 +228,15 @@ impl Collector<'_> {
             return self.record_missing(name.as_str(), MissingReason::BadName, output);
         }
         let found_before = self.collected_names.len() + self.links.len();
-        let mut pending = vec![];
-        // If the declared directory or pattern covers only unmodified inputs, the output is
-        // reported as missing.
-        let mut had_inputs = false;
+        let mut pending_dirs = vec![];
+        // Set if the directory is also an input, or the pattern has matches. If nothing is then
+        // collected, there were only unmodified inputs, and the output is reported as missing.
+        let mut may_cover_inputs = false;
+        // Look the name up literally first. Only an absent name is then searched as a pattern.
         let entry = match self.open_subdirectory(split_name(name.as_str()).0) {
-            // For a name such as `out/*/a.txt`, `name_to_prepare` is shorter because it stops at
-            // the wildcard. Report such a name as absent, so that it is searched as a pattern
-            // below. A literal lookup could find a directory that is really called `*`, and miss
-            // the other matches.
+            // A literal lookup of `out/*/a.txt` could find a directory that is really called `*`,
+            // and miss the other matches. So treat a name with a wildcard in a directory as absent.
+            // (`name_to_prepare` cuts the name after its first wildcard.)
             _ if glob::name_to_prepare(output).parts().count() < name.parts().count() => {
                 Err(MissingReason::Absent)
             }
@@ -246,8 +246,8 @@ impl Collector<'_> {
         match entry {
             Ok(EntryKind::File) => {}
             Ok(EntryKind::Directory) => {
-                had_inputs = self.sources.staged.contains(&name.as_bytes());
-                pending.push(name.clone());
+                may_cover_inputs = self.sources.staged.contains(&name.as_bytes());
+                pending_dirs.push(name.clone());
             }
             Ok(EntryKind::Link) => self.links.push(FoundLink {
                 name: name.clone(),
@@ -258,11 +258,11 @@ impl Collector<'_> {
                 return self.record_missing(name.as_str(), MissingReason::Unchanged, output);
             }
             Err(MissingReason::Absent) if glob::is_pattern(name.as_str()) => {
-                had_inputs = self.collect_matches(output, &mut pending)?;
+                may_cover_inputs = self.collect_matches(output, &mut pending_dirs)?;
             }
             Err(reason) => self.record_missing(name.as_str(), reason, output)?,
         }
-        while let Some(name) = pending.pop() {
+        while let Some(name) = pending_dirs.pop() {
             let dir = match self.open_subdirectory(name.as_str()) {
                 Ok(dir) => dir,
                 Err(reason) => {
@@ -274,20 +274,20 @@ impl Collector<'_> {
             if names.is_empty() || self.has_restricted_permissions(&name, dir.as_fd(), output) {
                 self.add_directory(&name, dir.as_fd(), output)?;
             }
-            self.collect_entries(dir.as_fd(), name.as_str(), names, output, &mut pending)?;
+            self.collect_entries(dir.as_fd(), name.as_str(), names, output, &mut pending_dirs)?;
         }
-        if had_inputs && self.collected_names.len() + self.links.len() == found_before {
+        if may_cover_inputs && self.collected_names.len() + self.links.len() == found_before {
             self.record_missing(name.as_str(), MissingReason::Unchanged, output)?;
         }
         Ok(())
     }
 
-    /// Collects the entries that match a pattern, and appends matching directories to `pending`.
-    /// Returns whether anything matched.
+    /// Collects the entries that match a pattern, and appends matching directories to
+    /// `pending_dirs`. Returns whether anything matched.
     fn collect_matches(
         &mut self,
         output: &OutputFile,
-        pending: &mut Vec<RelPath>,
+        pending_dirs: &mut Vec<RelPath>,
     ) -> Result<bool, ExitReason> {
         let name = output.name.as_str();
         let pattern = PathPattern::new(name);
@@ -308,7 +308,9 @@ impl Collector<'_> {
         }
         for (parent, names) in matches {
             match self.open_subdirectory(&parent) {
-                Ok(dir) => self.collect_entries(dir.as_fd(), &parent, names, output, pending)?,
+                Ok(dir) => {
+                    self.collect_entries(dir.as_fd(), &parent, names, output, pending_dirs)?;
+                }
                 Err(reason) => self.record_missing(&parent, reason, output)?,
             }
         }
@@ -393,8 +395,8 @@ impl Collector<'_> {
             return Ok(());
         }
         if output.location == OutputLocation::Site || self.sources.staged.contains(&bytes) {
-            // Record the directory with the unchanged inputs, which are collected for dependent
-            // tasks but not delivered to the user.
+            // The user does not receive this directory, but dependent tasks need it, just like an
+            // unchanged input. `--output .` (`is_whole_directory`) passes neither on.
             self.unchanged_inputs
                 .extend((!output.is_whole_directory()).then(|| (name.clone(), output.location)));
             return Ok(());
@@ -407,16 +409,16 @@ impl Collector<'_> {
     }
 
     /// Collects the entries `names` in `dir`, whose path in the sandbox is `parent`. Appends
-    /// subdirectories to `pending`.
+    /// subdirectories to `pending_dirs`.
     fn collect_entries(
         &mut self,
         dir: BorrowedFd<'_>,
         parent: &str,
         names: EntryNames,
         output: &OutputFile,
-        pending: &mut Vec<RelPath>,
+        pending_dirs: &mut Vec<RelPath>,
     ) -> Result<(), ExitReason> {
-        let first = pending.len();
+        let first = pending_dirs.len();
         for file_name in names {
             let is_tool_directory = glob::is_tool_directory(&file_name);
             let path = match parent {
@@ -433,7 +435,7 @@ impl Collector<'_> {
             match self.collect_entry(dir, &name, output)? {
                 Ok(EntryKind::File) => {}
                 Ok(EntryKind::Unchanged) => self.record_unchanged_input(name, parent, output),
-                Ok(EntryKind::Directory) => pending.push(name),
+                Ok(EntryKind::Directory) => pending_dirs.push(name),
                 Ok(EntryKind::Link) => self.links.push(FoundLink {
                     name,
                     output: output.clone(),
@@ -446,8 +448,8 @@ impl Collector<'_> {
                 Err(reason) => self.record_missing(name.as_str(), reason, output)?,
             }
         }
-        // `pending` is a stack, so reverse the new entries to visit them in order.
-        pending[first..].reverse();
+        // `pending_dirs` is a stack, so reverse the new entries to visit them in order.
+        pending_dirs[first..].reverse();
         Ok(())
     }
 
@@ -577,8 +579,8 @@ impl Collector<'_> {
         ReturnedFile::new(name.clone(), file, output.location).with_attributes(attributes)
     }
 
-    /// Collects the symbolic links that were found. A link is kept as a link if its target is
-    /// returned too. Any other link is replaced by a copy of its target.
+    /// Collects the symbolic links that were found. A link is kept as a link if the user gets or
+    /// already has its target. Any other link within the sandbox is replaced by a copy.
     fn collect_links(&mut self) -> Result<(), ExitReason> {
         for link in std::mem::take(&mut self.links) {
             if self.collected_names.contains(&link.name) {
@@ -651,10 +653,10 @@ impl Collector<'_> {
     fn attributes_of(&self, stat: &Stat) -> FileAttributes {
         let (mode, umask) = (stat.st_mode & 0o777, self.sources.umask.as_raw_mode());
         let is_default = |default: &u32| mode == default & !umask;
-        let seconds = stat.st_mtime.saturating_mul(1_000_000_000);
+        let whole_seconds_ns = stat.st_mtime.saturating_mul(1_000_000_000);
         FileAttributes {
             mode: [0o666, 0o777].into_iter().find(is_default).unwrap_or(mode) as u16,
-            modified_ns: seconds.saturating_add(stat.st_mtime_nsec as i64),
+            modified_ns: whole_seconds_ns.saturating_add(stat.st_mtime_nsec as i64),
         }
     }
 
@@ -669,8 +671,8 @@ impl Collector<'_> {
         Ok(())
     }
 
-    /// Opens the directory `name` of the sandbox, component by component; the empty name is the sandbox itself. Mount
-    /// points are refused, because what is mounted there does not belong to the sandbox.
+    /// Opens the directory `name` of the sandbox, component by component; the empty name is the
+    /// sandbox itself. Mount points are refused, because their files do not belong to the sandbox.
     fn open_subdirectory(&self, name: &str) -> Result<OwnedFd, MissingReason> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let resolve_flags = ResolveFlags::NO_XDEV;

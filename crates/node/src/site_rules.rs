@@ -1,5 +1,6 @@
-//! A site's rules, which the cluster's operator writes in a file on the foreman's host. Masters and
-//! the catalog cannot change them.
+//! A site's rules, which the cluster's operator writes in a file on the foreman's host. They limit
+//! whose tasks run on the cluster, when, and on how many cores. A second file holds the operator's
+//! order to stop all work, if there is one. Masters and the catalog cannot change either file.
 
 mod budget;
 pub mod drains;
@@ -36,8 +37,7 @@ pub struct RulesFile {
     pub jobs: Option<u32>,
     /// Maximum number of connected workers and foremen.
     connections: Option<u32>,
-    /// How many hours of extra work the site fetches in advance, in case a master becomes
-    /// unreachable.
+    /// How many hours of work the site keeps in reserve, in case a master becomes unreachable.
     reserve_hours: f64,
     /// When tasks may start, such as `Mon-Fri 18:00-08:00`. An empty list means always.
     hours: Vec<Hours>,
@@ -124,7 +124,8 @@ impl Hours {
         if self.begins < self.ends {
             is_day(day) && (self.begins..self.ends).contains(&minute)
         } else {
-            // A window that crosses midnight belongs to the day on which it starts.
+            // A window that crosses midnight belongs to the day on which it starts, so also check
+            // the previous day's window.
             is_day(day) && minute >= self.begins || is_day((day + 6) % 7) && minute < self.ends
         }
     }
@@ -149,7 +150,12 @@ fn order_path(state_dir: &Path) -> PathBuf {
 }
 
 impl StopOrder {
-    /// Reads the order in a foreman's state directory, if there is one.
+    /// Reads the order in a foreman's state directory, if there is one. The file's first line is
+    /// the mode, and the rest is the reason. The modes are:
+    ///
+    /// - `now`: running tasks are returned to their masters.
+    /// - `later`: running tasks finish, but no new tasks start.
+    /// - `leaving`: like `later`, and masters download the outputs that they left at the site.
     pub fn read(state_dir: &Path) -> Option<StopOrder> {
         let text = fs::read_to_string(order_path(state_dir)).ok()?;
         let (mode, reason) = text.split_once('\n')?;

@@ -1,10 +1,9 @@
-//! Infers the batch system's limit on the number of jobs, called the ceiling, for a pool (a set of
-//! batch jobs that run workers).
+//! Infers how many jobs the batch system allows a pool (a set of batch jobs that run workers).
 //!
-//! Sites often limit the number of jobs per user. So if a job is rejected while the pool has other
-//! jobs, the pool assumes that it has hit this limit. Instead of pausing, the pool keeps replacing
-//! jobs that end. To find out whether the limit still applies, it tries one additional job
-//! periodically, and whenever a job starts or ends.
+//! Sites often limit the number of jobs per user. If a pool has 20 working jobs and a 21st job of
+//! the same size is rejected, the pool assumes a limit of 20, called its ceiling. It keeps
+//! replacing jobs that end, but stops growing. To find out whether the limit still applies, it
+//! tries one additional job periodically, and whenever a job starts or ends.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +13,7 @@ use crate::{BatchSystem, Definition, Job, JobRequest, Pool, SubmitBackoff, WallM
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Ceiling {
     jobs: usize,
-    /// The back-off before the pool tries an additional job.
+    /// The back-off that holds the pool at `jobs` until it may try an additional job.
     hold: SubmitBackoff,
 }
 
@@ -81,18 +80,19 @@ impl Pool {
         refused_job: &Job,
         reason: &str,
     ) -> bool {
+        // A job has an ID once the batch system has accepted it.
         let accepted = || self.jobs.values().filter(|job| job.id.is_some());
         // The request is ordinary if it avoids no hosts, and asks for the pool's smallest size or
         // for the same size as a job that was accepted.
-        let is_known_good_request = refused_job.excluded.is_empty()
+        let is_ordinary_request = refused_job.excluded.is_empty()
             && (refused_job.request() == JobRequest::smallest(definition)
                 || accepted().any(|job| job.request() == refused_job.request()));
         let have_jobs_worked = self.ceiling.is_some() || accepted().any(|job| job.has_connected);
         let jobs = accepted().count();
-        // Assume a job limit if the message names one. Also assume it if the pool's jobs work and
+        // Assume a job limit if `reason` mentions one. Also assume it if the pool's jobs work and
         // there is nothing unusual about the rejected request.
         if jobs == 0
-            || !(BatchSystem::is_job_limit(reason) || is_known_good_request && have_jobs_worked)
+            || !(BatchSystem::is_job_limit(reason) || is_ordinary_request && have_jobs_worked)
         {
             return false;
         }

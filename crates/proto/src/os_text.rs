@@ -5,8 +5,8 @@
 //! `b`.
 //!
 //! For example, `caf\xe9` becomes `caf` followed by U+EFE9. A name that really contains U+EFE9
-//! would then be ambiguous, so each UTF-8 byte of such a character is escaped too. The same applies
-//! to [`SLOT_MARK`], the placeholder for a task's slot number.
+//! would then be ambiguous, so each UTF-8 byte of such a character is escaped too. U+EE00 is
+//! escaped in the same way, because Muster reserves it as the placeholder [`SLOT_MARK`].
 
 use std::borrow::Cow;
 
@@ -17,7 +17,7 @@ pub fn encode(bytes: &[u8]) -> Cow<'_, str> {
     encode_except(bytes, |_| false)
 }
 
-/// Encodes `bytes` as text, and also escapes the `special` characters byte by byte.
+/// Like `encode`, except that the `special` characters are escaped too, byte by byte.
 pub fn encode_except(bytes: &[u8], special: impl Fn(char) -> bool) -> Cow<'_, str> {
     let is_reserved = |character| ESCAPES.contains(&character) || character == SLOT_MARK;
     let is_plain = |character: char| !is_reserved(character) && !special(character);

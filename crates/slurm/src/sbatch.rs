@@ -1,8 +1,9 @@
-//! Emulates `sbatch`: saves a script in a spool directory, and submits one task for the job or for
-//! each array element.
+//! Emulates `sbatch`: submits one Muster task for a job, or for each element of a job array. The
+//! script and its environment are saved in a spool directory on the shared file system, where
+//! workers read them.
 //!
-//! The submitted tasks form a `TaskRange` of (first, last) IDs. The first ID, `tasks.0.0`, is the
-//! job number.
+//! The tasks have consecutive IDs, given as a `TaskRange` of (first, last). The first ID serves as
+//! the Slurm job number.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::env;
@@ -123,8 +124,9 @@ async fn submit(client: &Client, args: &Args, script: &[u8]) -> Result<TaskRange
         env::set_current_dir(os_string(directory))
             .with_context(|| format!("--chdir {directory}"))?;
     }
-    // Create a private marker directory. A worker that can see the marker knows that it shares this
-    // file system. The spool directories are kept inside the marker directory.
+    // The job must run on a worker that shares this file system. Workers check that by looking for
+    // a private marker directory, which also holds the spool directories. `place` tells them the
+    // paths of the marker and of the working directory.
     let (_marker, place) = DirectoryMarker::create(MarkerLifetime::Queue)
         .context("no private directory can be made beside the working directory")?;
     let spool_root =
@@ -211,8 +213,8 @@ async fn wait(client: &Client, tasks: TaskRange) -> Result<u8> {
     // Also check the task states, because the listing omits jobs that have been dropped from the
     // master's event log.
     let states = client.task_states(&[tasks].into_iter().collect()).await?;
-    let is_done = states.iter().all(|entry| entry.state == KnownState::Done);
-    Ok(codes.fold(u8::from(!is_done), u8::max))
+    let have_all_succeeded = states.iter().all(|entry| entry.state == KnownState::Done);
+    Ok(codes.fold(u8::from(!have_all_succeeded), u8::max))
 }
 
 /// Removes the spool directories of jobs that are too old to be listed.

@@ -1,14 +1,13 @@
 //! Identities: who a process is, and the authority that certifies it.
 //!
 //! A federation consists of all processes certified by one authority, whose private key is kept in
-//! its owner's key directory. A process's identity is a certificate signed with that key. It
-//! carries exactly one URI, `muster://<federation>/<site>/<role>/<name>`. The TLS library verifies
-//! signatures, dates and one DNS name that all servers share; [`peer_of`] checks the URI after the
-//! handshake.
+//! its owner's key directory. A process's identity is a certificate signed with that key. The
+//! certificate carries exactly one URI, `muster://<federation>/<site>/<role>/<name>`. The TLS
+//! library verifies signatures and dates, and [`peer_of`] checks the URI after the handshake.
 //!
 //! Other hosts join with an invitation ([`Token`]). They generate their own keys, which the
 //! authority certifies. The authority can revoke keys ([`TrustedKeys`]), and can itself be replaced
-//! by a new authority.
+//! by a new authority (key rotation).
 
 use std::fmt;
 use std::io;
@@ -59,7 +58,8 @@ use key_files::WriteMode;
 /// identity is in the URI.
 pub const SERVER_NAME: &str = "muster.internal";
 
-/// The private key and certificate of a federation. Its holder decides which processes belong to the federation.
+/// The private key and certificate of a federation. Whoever holds the key decides which processes
+/// belong to the federation.
 pub struct Authority {
     federation: String,
     certificate: CertificateDer<'static>,
@@ -89,9 +89,9 @@ impl Authority {
             let _lock = key_files::lock(dir)?;
             Authority::finish_replacement(dir)?;
         }
-        // The key file is always written before the certificate, so a certificate without a key
-        // means that the key was lost. Read the files in the opposite order. Otherwise another
-        // process could create both between the two reads, and the key would seem to be lost.
+        // The key file is always written first, so a certificate without a key means that the key
+        // was lost. Look for the certificate before the key. In the other order, we could miss the
+        // key and then find the certificate, if another process creates both in between.
         let has_certificate = key_files::read(&dir.join(CERTIFICATE_FILE))?.is_some();
         if let Some(text) = key_files::read(&key_path)? {
             return Authority::open_existing(dir, &text);
@@ -221,8 +221,8 @@ impl Authority {
         )
     }
 
-    /// Issues a certificate for `key`. If a host's key authenticated the request, `host_key` is the
-    /// digest of that key, and is recorded in the certificate.
+    /// Issues a certificate for `key`. If a joined host requested it for one of its processes,
+    /// `host_key` is the digest of that host's own key, and is recorded in the certificate.
     fn certify(
         &self,
         key: &impl PublicKeyData,
@@ -278,8 +278,9 @@ impl Authority {
         let certificate_path = dir.join(CERTIFICATE_FILE);
         match key_files::read(&certificate_path)? {
             Some(text) if text == authority.certificate_pem => {}
-            // The files differ, but the key has been rotated (the trust list has `successors`).
-            // Another process wrote the old certificate during the rotation, so replace it.
+            // `authority.pem` does not match the key. If the key has been rotated, which
+            // `successors` records, this is not damage: another process may have written the old
+            // certificate during the rotation.
             Some(_)
                 if authority
                     .trusted
@@ -354,6 +355,7 @@ impl Authority {
         Authority::encode(u64::from_be_bytes([a, b, c, d, e, f, g, h]), &key)
     }
 
+    /// Returns the contents of `authority.key`: `key` and a new self-signed certificate, as PEM.
     fn encode(federation: u64, key: &KeyPair) -> Result<String, IdentityError> {
         let subject = format!("{SUBJECT_PREFIX}{federation:016x}");
         let mut params = certificate_params(&subject, AUTHORITY_LIFETIME);

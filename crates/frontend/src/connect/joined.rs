@@ -47,8 +47,8 @@ pub fn catalog(keys: Option<&Path>) -> Option<Vec<String>> {
     Some(replicas).filter(|replicas| !replicas.is_empty())
 }
 
-/// Returns the projects in the catalog, or else the projects of the token's masters. Blocks; the
-/// result is cached for the process.
+/// Returns the projects in the catalog. If it yields none, asks the masters listed in the token.
+/// Blocks; the result is cached for the process.
 pub fn projects(keys: Option<&Path>) -> Vec<String> {
     // The key directory of the last call, and the project names that it found.
     static KNOWN: Mutex<Option<(Option<PathBuf>, Vec<String>)>> = Mutex::new(None);
@@ -108,14 +108,15 @@ fn registered_projects(keys: Option<&Path>) -> Option<Vec<String>> {
 
 /// Lists the projects through the ssh tunnel.
 ///
-/// If the tunnel is down, the result depends on whom it serves. For a user who logs in over ssh,
-/// the list is empty. For a site it is `None`, so that the caller tries the catalog directly.
+/// If the tunnel is down, a user's computer, which opens the tunnel with its own `login`, gets an
+/// empty list. A site, whose tunnel is opened from the other end, gets `None`, so that the caller
+/// tries the catalog directly.
 async fn tunnelled_projects(route: &SshRoute) -> Option<Vec<String>> {
     let names = route.query_tunnel(&RouteRequest::Projects).await.ok();
     names.or_else(|| route.settings.login.is_some().then(Vec::new))
 }
 
-/// Finds a project in the token's catalog, or among its masters.
+/// Finds the address of a project's master, in the catalog or among the masters in the token.
 ///
 /// # Errors
 /// Fails if the catalog does not answer, and none of the masters has the project.
@@ -127,8 +128,8 @@ pub(crate) async fn find(
     if let Some(route) = host.route()
         && let Some(mut names) = tunnelled_projects(&route).await
     {
-        // The project is not listed and no catalog is known. Ask another project's master for the
-        // catalog's addresses, and list the projects again.
+        // If the project is not listed and no catalog is known, ask another project's master for
+        // the catalog's addresses, and list the projects again.
         if let Some(other_project) = names
             .first()
             .filter(|_| !names.iter().any(|name| name == project) && host.replicas().is_empty())
@@ -159,8 +160,8 @@ pub(crate) async fn find(
         let candidates = addresses::resolve(&[address_text]).await;
         return Ok(addresses::first_that_answers(&candidates, credentials, &[Role::Master]).await);
     }
-    // Wait for a catalog election only after trying the masters, so that it delays only commands
-    // that need the catalog.
+    // Without a quorum, the catalog's replicas may be electing a leader. Wait for them last, so
+    // that an election delays only commands that cannot find their master in any other way.
     if catalog_result == Err(CatalogError::NoQuorum) {
         let remaining_timeout = ELECTION_TIMEOUT - CONNECT_TIMEOUT;
         return find_in_catalog_within(replicas, project, credentials, remaining_timeout).await;
@@ -185,7 +186,8 @@ async fn learn_catalog(master: SocketAddr, credentials: &Credentials) -> Option<
 }
 
 /// Gives the catalog a head start, then returns the first master in the token that serves
-/// `project`. If that master has become the standby, the client asks the catalog again.
+/// `project`. After a failover that master may be only a standby. The client that connects to it
+/// then asks the catalog again.
 async fn find_without_catalog(
     host: &JoinedHost,
     project: &str,

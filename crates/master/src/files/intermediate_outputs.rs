@@ -21,7 +21,7 @@ pub(crate) struct IntermediateOutputs {
     unused_bytes: u64,
     /// The foremen whose disks are full.
     full_sites: BTreeSet<Peer>,
-    /// Whether a full site may hold an unused output.
+    /// Whether `take_at_full_sites` may find something new since its last call.
     needs_full_site_check: bool,
 }
 
@@ -31,8 +31,8 @@ impl IntermediateOutputs {
         self.in_use.insert(digest);
     }
 
-    /// Marks an output as unused. Returns the outputs to evict so that the unused ones fit in
-    /// `bytes_max`.
+    /// Marks an output as unused, after its last reader has finished. Returns the outputs to evict
+    /// so that the unused ones fit in `bytes_max`.
     pub fn release(&mut self, file: FileRef, bytes_max: u64) -> Vec<Digest> {
         if !self.in_use.remove(&file.digest) {
             return Vec::new();
@@ -77,7 +77,8 @@ impl IntermediateOutputs {
         &self.full_sites
     }
 
-    /// Takes the unused outputs whose holders have full disks.
+    /// Removes and returns the unused outputs at sites with full disks. `holder_of` returns the
+    /// foreman that stores an output.
     pub fn take_at_full_sites<'a>(
         &mut self,
         holder_of: impl Fn(Digest) -> Option<&'a Peer>,
@@ -161,6 +162,7 @@ mod tests {
 
         outputs.set_disk_full(&sites[0], true);
 
+        // File 0 is evicted now that its site is full. File 1 stays at the other site.
         assert_eq!(read(&mut outputs, 1), [Digest([0; 32])]);
         assert_eq!(read(&mut outputs, 2), [Digest([2; 32])]);
         outputs.set_disk_full(&sites[0], false);

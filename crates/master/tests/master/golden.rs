@@ -21,8 +21,9 @@ use crate::harness::{MASTER, attempt_no, digest, file, peer, ran, template};
 /// Returns a sample of each record kind, with the name of its golden file. The values in the
 /// samples are arbitrary.
 ///
-/// The samples form a chain: the arm for `Opened` returns the `Submitted` sample, and so on. The
-/// match is exhaustive, so a new kind fails to compile until it is added here.
+/// The samples come from a `match` instead of a list, so that a new kind fails to compile until it
+/// is added here. They form a chain, in which each arm returns the sample of the next kind: the arm
+/// for `Opened` returns the `Submitted` sample, and so on.
 #[expect(clippy::too_many_lines, reason = "one arm for each kind of record")]
 fn samples() -> Vec<(&'static str, MasterEvent)> {
     let next_sample = |event: &MasterEvent| match event {
@@ -422,6 +423,7 @@ fn released_records_keep_their_bytes_and_invalid_ones_are_refused() {
         mixed_input: None,
     }]);
     let mut records = samples();
+    // Add samples of outcomes in schema versions 6 (an exhausted resource) and 7 (measurements).
     records.push(("3-accounted.6", out_of_memory));
     let measured = ran_with_measurements();
     let outcome = Outcome {

@@ -10,6 +10,7 @@ use crate::harness::{Harness, MASTER, cancelled, ran, report, template};
 /// Submits three tasks, of which two start, and asks to stop them all. Returns the user's link, the
 /// worker's link and the running attempts.
 fn stop_running(harness: &mut Harness) -> (LinkId, LinkId, Vec<(TaskId, AttemptNo)>) {
+    // `template(3)` allows three retries, which a stopped task must not use.
     harness.submit_tasks(template(3), 3);
     let worker = harness.add_worker("w1", 2);
     let attempts = harness.take_assigned(worker);
@@ -40,12 +41,14 @@ fn a_stopped_task_is_cancelled_with_what_it_saved() {
     let mut harness = Harness::new();
     let (user, worker, attempts) = stop_running(&mut harness);
     let end = |attempt, result, files: &[u8]| report(attempt, AttemptEnd::Ran(ran(result, files)));
+    // One task saves its state in sample file 1. The other fails without saving anything.
     let saved = end(attempts[0], Err(Failure::Cancelled), &[1]);
     harness.report(
         worker,
         vec![saved, end(attempts[1], Err(Failure::Exit(1)), &[])],
     );
     assert_eq!(harness.take_assigned(worker), [], "nothing is retried");
+    // The master replies to the user once it has downloaded file 1.
     harness.finish_fetch(worker, 1, FetchResult::Stored);
     let cancelled = Frame::from(muster_proto::wire::Cancelled { count: 3 });
     assert_eq!(harness.take_frames(user), [cancelled]);
@@ -62,6 +65,7 @@ fn a_stopped_task_is_cancelled_with_what_it_saved() {
 fn stopped_task_is_cancelled_if_it_does_not_report_in_time() {
     let mut harness = Harness::new();
     let (user, worker, attempts) = stop_running(&mut harness);
+    // Losing an attempt ends its task. The other outcome is from the task that never started.
     harness.lose(worker, attempts[0], Loss::Evicted);
     assert_eq!(harness.outcomes().len(), 2);
     // The other running task has 20 s to report. Check just before and just after that deadline.

@@ -117,9 +117,9 @@ pub fn retry<Run: Args + Into<SubmitArgs>>(
 
 /// Retries the tasks that `selector` selects at `master`.
 ///
-/// First downloads any results that only failed to be saved, and selects the remaining tasks. Then
-/// finds the commands that submitted those tasks, resubmits the tasks, and prints their new
-/// numbers.
+/// If a task succeeded but its outputs could not be written to disk, they are only downloaded
+/// again. The other tasks are rebuilt from the commands that submitted them and resubmitted, and
+/// their new numbers are printed.
 fn retry_tasks<Run: Args + Into<SubmitArgs>>(
     args: &RetryArgs,
     master: &MasterAddressArgs,
@@ -130,7 +130,7 @@ fn retry_tasks<Run: Args + Into<SubmitArgs>>(
     let filter = TaskFilter::parse(selector, master)?;
     let runtime = runtime()?;
     let client = runtime.block_on(master.connect(RECONNECT_TIMEOUT))?;
-    // `supports_task_keys` serves as a version check here.
+    // Changing options in a retry needs the same protocol version as task keys.
     if args.changes() != OptionChanges::default() && !client.supports_task_keys() {
         return Err(OptionChangesUnsupported.into());
     }
@@ -213,7 +213,7 @@ async fn download_pending_results(
     client: &Client,
     filter: &TaskFilter,
 ) -> Result<(TaskSet, ExitCode), CommandError> {
-    // Drop a `failed` filter, because the master counts these tasks as done.
+    // The master counts these tasks as done, so filtering by the state `failed` would miss them.
     let scope = match filter.state() {
         Some(TaskState::Failed) => filter.unfiltered().ranges(client).await?,
         Some(_) | None => filter.ranges(client).await?,
@@ -245,8 +245,8 @@ async fn download_pending_results(
         json: false,
     };
     let mut waiter = Waiter::begin(client, &args, Some(People::Caller)).await?;
-    // Hide the tasks' output, because it was already printed and standard output is reserved for
-    // the new task numbers.
+    // Hide what the tasks printed, because the user has already seen it, and standard output is
+    // reserved for the new task numbers.
     waiter.printer = RunPrinter::new(PrintStyle::Wait, StreamFormat::Hidden, client.durability());
     let exit = waiter
         .receive(async { Ok(WaitSelection::submitted(client.master_id(), tasks.clone())) })
@@ -359,13 +359,14 @@ fn report_retries(
         new_ids.insert(*retry_id);
     }
     if !already_retried.is_empty() {
-        let (earlier, retry_id): (Vec<_>, BTreeSet<_>) = already_retried.into_iter().unzip();
+        let (original_ids, retry_ids): (Vec<_>, BTreeSet<_>) = already_retried.into_iter().unzip();
         eprintln!(
             " {}: already retried as {}",
-            describe_tasks(&to_ranges(earlier)),
-            describe_tasks(&to_ranges(retry_id))
+            describe_tasks(&to_ranges(original_ids)),
+            describe_tasks(&to_ranges(retry_ids))
         );
     }
+    // The remaining `tasks` were not retried. A partial record lacks even the task's command.
     let partial = tasks.values().filter(|record| record.is_partial);
     let partial = to_ranges(partial.map(|record| record.task));
     if !partial.is_empty() {

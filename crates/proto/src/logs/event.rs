@@ -20,6 +20,7 @@ pub enum Event {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         submitter: Option<String>,
     },
+    /// The worker or foreman `name` has received the tasks `ids`.
     TasksStarted {
         site: String,
         name: String,
@@ -27,6 +28,7 @@ pub enum Event {
         at_ms: Option<u64>,
     },
     TaskEnded(Box<TaskRecord>),
+    /// A task gets another attempt under the same ID.
     AttemptRepeated {
         task: TaskId,
         cause: String,
@@ -49,6 +51,7 @@ pub enum Event {
         size: PoolSize,
         at_ms: Option<u64>,
     },
+    /// Failed tasks were submitted again under new IDs.
     TasksRetried {
         /// Pairs of a failed task and the new task that retries it.
         tasks: Vec<(TaskId, TaskId)>,
@@ -62,6 +65,7 @@ pub enum Event {
         core_time: crate::Span,
         at_ms: Option<u64>,
     },
+    /// A successful task's files may be corrupt, because two attempts ran in its directory at once.
     AttemptsOverlapped {
         task: TaskId,
         at_ms: Option<u64>,

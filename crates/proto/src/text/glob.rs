@@ -68,8 +68,10 @@ fn find_set_end(pattern: &[char], open: usize) -> Option<usize> {
     (first..pattern.len()).find(|&i| pattern[i] == ']')
 }
 
-/// [`crate::os_text`] escapes a byte `b` in a file name as U+EF00 + `b`, for example `[` as U+EF5B.
-/// This reverses that for ASCII, and returns other characters unchanged.
+/// Decodes an escaped ASCII character, and returns other characters unchanged.
+///
+/// Callers escape a literal `*`, `?` or `[` in a file name to distinguish it from a wildcard.
+/// [`crate::os_text`] escapes a byte `b` as U+EF00 + `b`, for example `[` as U+EF5B.
 fn unescaped(character: char) -> char {
     let code = u32::from(character).wrapping_sub(0xef00);
     let ascii = u8::try_from(code).ok().filter(u8::is_ascii);

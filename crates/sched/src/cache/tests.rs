@@ -1,10 +1,11 @@
 //! Tests for the file cache's index. A file cannot be evicted while it is pinned (a task or result
-//! needs it) or retained (a master wants it kept). A file is streaming if it is served to children
-//! while it is still arriving.
+//! needs it) or retained (a master wants it kept). `request` pins a file for a task, and `release`
+//! removes that pin. `check` asserts the cache's invariants.
 
 use super::*;
 use muster_proto::{MasterId, TaskId};
 
+/// The network link over which missing files are fetched.
 const LINK: LinkId = LinkId(1);
 
 fn task(n: u64) -> TaskKey {
@@ -108,6 +109,7 @@ fn a_damaged_file_is_fetched_again_only_while_it_is_needed() {
         cache.request(task(2), file(2), Some(LINK)),
         InputState::ToFetch
     );
+    // Only task 2 is waiting, because task 1 requested file 1 while it was still available.
     let expected = FetchCompletion::Stored(vec![task(2)]);
     assert_eq!(
         cache.finish_fetch(LINK, file(1).digest, FetchResult::Stored),
@@ -132,8 +134,11 @@ fn fetches_resume_on_the_next_link() {
         FetchCompletion::Ignored,
         "a fetch result from the lost link is ignored"
     );
+    // File 2 is no longer needed, so only file 1 is fetched over the new link.
     cache.release(task(2), file(2).digest);
     assert_eq!(cache.reconnect(LinkId(2), |_| true), [file(1)]);
+    // The cache gives up after three failures. `Retry` lists the tasks that must go back to
+    // waiting, and task 1 never stopped waiting.
     assert_eq!(
         cache.finish_fetch(LinkId(2), file(1).digest, FetchResult::Failed),
         FetchCompletion::Retry(vec![])
@@ -151,6 +156,9 @@ fn fetches_resume_on_the_next_link() {
     assert_eq!(cache.pinned_count(), 0);
 }
 
+/// A file is streaming if it is passed on while it is still arriving, so tasks need not wait for
+/// it. `start_streaming` returns the tasks that stop waiting. `Retry` and `disconnect` list the
+/// tasks that must wait again.
 #[test]
 fn tasks_wait_again_when_a_file_stops_streaming() {
     let mut cache = Cache::new(10 * DISK_BLOCK_BYTES, []);
@@ -202,6 +210,7 @@ fn retention_survives_the_loss_of_a_file() {
     cache.begin_retention(file(1));
     cache.mark_missing(file(1).digest, None);
 
+    // The lost file is stored again.
     cache.insert_pinned(file(1));
     cache.unpin(file(1).digest);
 
@@ -214,6 +223,7 @@ fn retention_survives_the_loss_of_a_file() {
 fn output_identical_to_a_pending_input_is_evictable_once_released() {
     let mut cache = Cache::new(0, []);
     cache.request(task(1), file(1), None);
+    // While task 1 waits for its input, another task produces the same file.
     cache.insert_pinned(file(1));
 
     cache.release(task(1), file(1).digest);

@@ -1,20 +1,19 @@
 //! Fair-share accounting. The workers are divided between projects by weight, and each project's
 //! part is divided equally between its submitters. Both levels use the same code, in which a
-//! **holder** is either a project or a submitter. A holder owns classes (queues of tasks with equal
-//! requirements).
+//! **holder** is either a project or a submitter.
 //!
 //! A holder's **dominant share** is the largest fraction that its tasks take of any resource. For
 //! example, with 20 % of the cores and 50 % of the GPUs, it is 50 %. The holder's usage is its
 //! dominant share multiplied by time. The next free slot goes to the holder with the lowest usage
-//! relative to its weight. A holder that has used less than the others has **credit**.
+//! relative to its weight.
 //!
-//! Running tasks are charged in advance, because otherwise a holder with long tasks would take every
-//! slot before it had any usage. The charge uses the longest typical run time of any holder. If Ann's
-//! tasks take a minute and Bob's an hour, each running task is charged for an hour.
+//! Running tasks are charged in advance, because otherwise a holder with long tasks would take
+//! every slot before it had any usage. If Ann's tasks typically take a minute and Bob's an hour,
+//! the running tasks of both are charged for the longer time, an hour.
 //!
 //! GPUs, memory and disk count only while they are **contested**, that is, while another holder's
-//! waiting tasks need them. Memory and disk must also be at least as heavily used as the cores,
-//! because otherwise they are not the bottleneck.
+//! waiting tasks need them. Even then, memory and disk are ignored while they are less heavily used
+//! than the cores, because they are not the bottleneck.
 //!
 //! At a foreman, a submitter's usage includes tasks at other sites, which the parent reports.
 
@@ -28,7 +27,9 @@ use super::resource_sum::ResourceSum;
 use super::run_times::RunTimes;
 use super::{ChildId, ChildKind, Scheduler};
 
-/// The holders that have classes. `K` names a holder, and a holder's *number* is its index here.
+/// The usage of all projects, or of all submitters. A holder exists while it has at least one class
+/// (a queue of tasks with equal requirements). Callers identify a holder by its key `K`, or by its
+/// number, which is its index in `holders`.
 #[derive(Debug, Default)]
 pub(super) struct Shares<K> {
     holders: Vec<Option<Share>>,
@@ -65,7 +66,7 @@ pub(super) struct Share {
     contested: ResourceSum,
     /// The resources that the holder's tasks occupy at other sites.
     elsewhere: ResourceSum,
-    /// The holder's dominant share since the last pass, in units of 1 / [`WHOLE`].
+    /// The holder's dominant share since the last scheduling pass, in units of 1 / [`WHOLE`].
     current_share: u64,
     /// The accumulated usage: `current_share` times microseconds, divided by the weight.
     accumulated_usage: u128,
@@ -255,11 +256,12 @@ impl<K: Ord + Clone> Shares<K> {
         }
     }
 
-    /// Caps the credit that a holder can build up, so that it cannot later monopolise the workers.
+    /// Caps each holder's credit: the amount by which its usage trails the highest usage in its
+    /// group. With unlimited credit, a holder could later monopolise the workers.
     ///
     /// When an idle holder becomes active, its usage is raised to the lowest usage among the active
-    /// holders. In addition, no holder's usage may trail the highest usage by more than
-    /// `CREDIT_UNITS_MAX` units.
+    /// holders. In addition, credit is limited to `CREDIT_UNITS_MAX` units for a holder with ready
+    /// tasks, and to one unit otherwise. A unit is the use of all workers for `longest_run_time`.
     fn limit_credit(&mut self, now: Time, members: &[u32]) {
         let active = || {
             members
@@ -287,7 +289,7 @@ impl<K: Ord + Clone> Shares<K> {
                 share.accumulated_usage = share.accumulated_usage.max(min_usage);
             }
             share.is_active = is_active_now;
-            // Allow only minimal credit to a holder that waits for uncontested GPUs, because no
+            // Allow only one unit to a holder that waits for uncontested GPUs, because no
             // other holder is causing that wait.
             let waits_for_uncontested_gpus =
                 share.queued.gpus_milli > 0 && share.contested.gpus_milli == 0;
@@ -382,7 +384,8 @@ impl<K: Ord + Clone> Shares<K> {
 
 impl Scheduler {
     /// Returns, by submitter name, the resources used at sites other than the foreman `child`.
-    /// Lists only submitters with tasks at that foreman, and is empty unless there are several.
+    /// Lists only submitters with tasks at that foreman, and is empty unless at least two
+    /// submitters have tasks there.
     pub fn usage_elsewhere(&self, master: MasterId, child: ChildId) -> Vec<(String, Resources)> {
         let people = &self.classes.submitters;
         let child = self
@@ -416,7 +419,8 @@ impl Scheduler {
             .collect()
     }
 
-    /// Sums the resources of a person's leases, for reporting to `site`.
+    /// Sums the resources of a submitter's leases at all sites, for reporting to `site`. `person`
+    /// is the submitter's holder number.
     ///
     /// Leases that are still waiting for a slot at other sites are left out. Otherwise every site
     /// would hold the person back because of tasks that are not running anywhere.
@@ -463,7 +467,8 @@ const DEFAULT_WEIGHT: u32 = 1_000;
 /// A dominant share of 100 %, in the unit of [`ResourceSum::dominant_share`].
 const WHOLE: u64 = 1 << 20;
 /// The maximum credit of a holder with ready tasks. One unit of credit is the use of all workers
-/// for the longest typical run time. The fairness guarantee Q1 is measured over the same period.
+/// for the longest typical run time. The value matches guarantee Q1, which promises fair shares
+/// when averaged over ten times the duration of the longest tasks.
 const CREDIT_UNITS_MAX: u128 = 10;
 /// How long to wait after a task has finished, in case its holder reacts by submitting another
 /// task.

@@ -99,8 +99,8 @@ impl Authority {
 /// Restores the backup `text` into the key directory `dir`. Newer state of the same federation is
 /// kept.
 ///
-/// If `dir` holds another federation's authority or a member's identity, `set_aside` is called
-/// first to move those keys away.
+/// If `dir` holds another federation's authority or the keys with which this host joined a
+/// federation, `set_aside` is called first to move those keys away.
 ///
 /// # Errors
 /// Fails if the text is not a backup, is damaged, or predates a key rotation recorded in `dir`.
@@ -119,9 +119,8 @@ pub fn restore_backup<E: From<IdentityError>>(
     if existing.is_some_and(|authority| authority.federation != restored.federation)
         || dir.join("identity.pem").exists()
     {
-        // The trust list in `dir` may show that the backup's key has since been replaced, in which
-        // case the current authority is no longer `restored`. The existing keys then stay in place,
-        // and `write_into` fails with `Outdated`.
+        // Do not move the existing keys for a backup that `write_into` will reject as `Outdated`.
+        // A backup is outdated if `dir` has a newer trust list that names a later authority.
         trusted_keys::load(dir).map(|trust_list| restored.trusted.learn(&trust_list));
         if restored.trusted.authority() == restored.certificate {
             set_aside()?;

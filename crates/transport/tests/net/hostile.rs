@@ -1,9 +1,12 @@
 //! Test cases for peers that a listener must reject, each with its expected close reason and log
 //! message.
 //!
-//! A `World` is a test federation with its own certificate authority. "Alien" means not a member of
-//! the listener's federation. A valid certificate has one URI,
+//! A listener accepts only members of its federation, and calls any other peer "alien". A member's
+//! certificate is signed by the federation's authority and has exactly one URI,
 //! `muster://FEDERATION/SITE/ROLE/NAME`.
+//!
+//! `world` is the listener's federation. `world.forge` signs arbitrary contents with the genuine
+//! authority's key.
 
 use super::*;
 

@@ -12,7 +12,8 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::{World, echo, foreman, worker};
 
-/// Starts a proxy that forwards TCP but not UDP.
+/// Simulates a firewall with a proxy that forwards TCP but not UDP. Dropping the returned `Tasks`
+/// cuts its connections.
 async fn firewall(to: SocketAddr) -> (SocketAddr, Tasks) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -59,7 +60,8 @@ async fn a_link_goes_through_tcp_where_udp_is_blocked() {
         echo(&server, &client, &contents)
     );
 
-    // Both ends must notice at once when the TCP connection is cut.
+    // Both ends must notice at once when the TCP connection is cut. Each sees its own socket fail,
+    // which is reported as `Local`.
     drop(firewall);
     let reasons = (client.closed().await, server.closed().await);
     assert_eq!(reasons, (CloseReason::Local, CloseReason::Local));

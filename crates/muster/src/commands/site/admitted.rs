@@ -26,6 +26,7 @@ pub(super) fn describe(dir: &Path, rules: &ForemanRules) -> String {
     projects.extend(muster_frontend::connect::find_master::projects_here().unwrap_or_default());
     let mut people = BTreeSet::from([OWNER.to_owned()]);
     people.extend(invited_people().unwrap_or_default());
+    // Add everyone whose tasks have run here. Entries with a pool record batch jobs, not tasks.
     people.extend(
         foreman_state
             .usage
@@ -107,6 +108,8 @@ fn describe_budget(budget: &Budget, usage: &UsageTable) -> String {
     )
 }
 
+/// Returns the people who have joined by invitation, if this host holds the certificate authority.
+/// Their certificates have the constant `PEOPLE` in place of a site name.
 fn invited_people() -> Option<Vec<String>> {
     let members = Authority::open(&dirs::keys().ok()?).ok()??.members().ok()?;
     Some(

@@ -30,10 +30,11 @@ pub(super) fn is_aligned(text: &str) -> bool {
 
 /// Whether a table has columns that are typical of `sacct`, with any separator.
 pub(super) fn has_columns(names: &csv::StringRecord, header: &Header, columns: &Columns) -> bool {
-    // True if the run time column is Slurm's `Elapsed`, or if there is no run time column.
-    let has_slurm_times = columns.run_time == header.find(&["Elapsed"]);
+    // A name such as `JobID` alone does not count if the run times are in a column other than
+    // Slurm's `Elapsed`. If the table has no run times, both sides are `None`.
+    let is_run_time_elapsed_or_absent = columns.run_time == header.find(&["Elapsed"]);
     header.find(&["AllocCPUS", "ElapsedRaw"]).is_some()
-        || has_slurm_times && names.iter().any(|name| SACCT_COLUMNS.contains(&name))
+        || is_run_time_elapsed_or_absent && names.iter().any(|name| SACCT_COLUMNS.contains(&name))
 }
 
 pub(super) fn read(
@@ -61,6 +62,7 @@ pub(super) fn read(
     Ok(parsed)
 }
 
+/// The position of each column in the table. A `Column` is `None` if it is absent or not needed.
 struct SlurmColumns {
     /// The generic columns, which are not specific to Slurm.
     generic: Columns,
@@ -156,6 +158,8 @@ impl SlurmColumns {
         } else if self.empty_for_steps.is_some() {
             Ok(row.text(self.empty_for_steps).is_empty())
         } else if matches!(row.text(self.generic.category), "batch" | "extern") {
+            // These job names show that the table has steps, but steps with other names would be
+            // mistaken for jobs.
             Err(InvalidJobs::UnknownSteps)
         } else {
             Ok(false)

@@ -1,3 +1,6 @@
+//! Tests for `muster sim replay`, which simulates the tasks in a master's journal again with other
+//! workers or policies. The expected values come from the six tasks in `events`, at the end.
+
 use std::sync::Arc;
 
 use muster_experiments::{ScenarioSource, simulate_scenario};
@@ -22,6 +25,7 @@ fn statistics_match_the_journal() {
         (statistics.cancelled, statistics.given_up, statistics.open),
         (1, 1, 1)
     );
+    // `starts` counts how often the master started.
     assert_eq!((statistics.attempts, statistics.starts), (9, 1));
     // Three tasks of the category "fit" ran, for 2, 4 and 6 s.
     let fit = statistics.categories["fit"];
@@ -30,6 +34,7 @@ fn statistics_match_the_journal() {
     let w2 = statistics.sites["campus"]["w2"];
     assert_eq!((w2.runs, w2.core_s), (1, 4.0));
     assert_eq!(statistics.failures["ended with exit code 3"], 1);
+    // The task that was given up counts as a failure too.
     assert_eq!(statistics.failures.values().sum::<u64>(), 2);
     let text = statistics.text();
     assert!(text.contains("campus, workers: 2"), "{text}");
@@ -75,6 +80,7 @@ fn replay_applies_worker_and_policy_overrides() {
         "{}",
         without_retries.makespan_s
     );
+    // `worst` is the name of a scheduling algorithm, but `best` is not.
     assert_eq!(simulate_with("algorithm", "worst").received, 4);
     let bad = simulate(
         &run,
@@ -120,8 +126,8 @@ fn all_algorithms_are_simulated_by_default() {
         seed: 0,
         json: false,
     };
-    // Each count includes one baseline simulation without overrides. So the six algorithms give 6 +
-    // 1 simulations, and two algorithms with two `fast_abort` values give 2 * 2 + 1.
+    // Each count includes one baseline simulation without overrides. So the six algorithms give
+    // 6 + 1 simulations, and two algorithms with two `fast_abort` values give 2 * 2 + 1.
     let count = |args| overrides_per_simulation(&args).map(|settings| settings.len());
     assert_eq!(
         count(args(&[], &[])).expect("the default options are valid"),
