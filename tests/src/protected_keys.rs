@@ -1,5 +1,8 @@
-//! Tests that tasks submitted by invited people cannot read keys or change Muster's state
-//! (guarantee P8).
+//! Tests that workers restrict which files a task can reach.
+//!
+//! In the `p8_` tests, a project's owner invites Carol to submit tasks. Her tasks must not read the
+//! owner's keys or change Muster's state (P8 in `docs/reference/guarantees.md`). The other tests
+//! cover `--confine`, which restricts the owner's tasks too.
 
 use crate::fixture::{Fixture, RunResult, sh};
 use crate::hosts::{Host, Hosts, Process};
@@ -13,6 +16,7 @@ fn p8_an_invited_persons_task_reaches_neither_keys_nor_state() {
         let key = format!("{home}/.config/muster/authority.key");
         owner.write("shared/table", "a table\n");
 
+        // Each attempt to reach a key or the master's state fails.
         for script in [
             format!("cat {key}"),
             format!("ln -s {key} link && cat link"),
@@ -24,6 +28,7 @@ fn p8_an_invited_persons_task_reaches_neither_keys_nor_state() {
             let result = run(&carol, "", &script).ended_with(1);
             assert!(!result.stdout.contains("KEY"), "{mechanism}: {script}");
         }
+        // Ordinary work still succeeds: using the owner's other files, and running `muster`.
         let script = format!(
             "mkdir d; cat {home}/shared/table > t; mv t d; cp d/t out; echo > {home}/shared/new"
         );
@@ -37,11 +42,13 @@ fn p8_an_invited_persons_task_reaches_neither_keys_nor_state() {
             run(&carol, "", &nested).ended_with(0).stdout.lines().last(),
             Some("nested")
         );
+        // Keys are not hidden from the owner's own tasks.
         assert!(
             run(&owner, "", &format!("cat {key}"))
                 .stdout
                 .contains("PRIVATE KEY")
         );
+        // The status counts one worker that uses this mechanism.
         assert_eq!(owner.status("p").unwrap()["protection"][mechanism], 1);
     }
 }
@@ -55,7 +62,7 @@ fn a_confined_worker_limits_all_tasks_to_the_named_paths() {
     let (owner, _, _daemons) = start(&hosts, "--confine --allow-read read --allow-write write");
     let home = owner.home.display();
 
-    for (script, code) in [
+    for (script, exit_status) in [
         (
             format!("cat {home}/read/x > x && cp x {home}/write/y && echo > $TMPDIR/t"),
             0,
@@ -64,7 +71,7 @@ fn a_confined_worker_limits_all_tasks_to_the_named_paths() {
         (format!("cat {home}/private/x"), 1),
         (format!("cat {home}/.config/muster/authority.key"), 1),
     ] {
-        run(&owner, "", &script).ended_with(code);
+        run(&owner, "", &script).ended_with(exit_status);
     }
     assert!(
         owner
@@ -82,6 +89,7 @@ fn confined_task_can_set_its_thread_names() {
         "printf $1 > /proc/$$/task/$$/comm && cat /proc/$$/comm\n",
     );
 
+    // Set the name in a child process, and then, through `exec`, in the task's first process.
     let result = run(
         &owner,
         "--input name.sh",
@@ -114,6 +122,7 @@ fn pool_passes_confine_to_its_workers() {
 fn p8_pool_workers_hide_a_custom_key_directory() {
     let hosts = Hosts::new();
     let (owner, carol) = (hosts.host("owner"), hosts.host("carol"));
+    // `named` is the custom key directory.
     let master = owner.start("p", "master --project p --keys named");
     owner.invite(&carol, "--role submitter --keys named");
     let _foreman = owner.start(
@@ -131,7 +140,8 @@ fn p8_pool_workers_hide_a_custom_key_directory() {
     assert!(result.ended_with(1).stderr.contains("No such file"));
 }
 
-/// Starts a master and a worker on the host with the authority key, and invites a submitter.
+/// Starts a master, and a worker with `options`, on the owner's host, which holds the authority
+/// key. Invites Carol as a submitter. Returns the owner's host, Carol's host and the two daemons.
 fn start<'a>(hosts: &'a Hosts, options: &str) -> (Host<'a>, Host<'a>, [Process<'a>; 2]) {
     let (owner, carol) = (hosts.host("owner"), hosts.host("carol"));
     let master = owner.start("p", "master --project p");

@@ -1,8 +1,10 @@
 //! Input directories that are unpacked once and reused by many attempts.
 //!
 //! A directory is transferred as archives of its small files plus separate large files. Together
-//! they form a **tree**, named by a digest of all parts. A worker shares one copy of a tree among
-//! its slots through an overlay mount (`shared_trees.rs`). Without overlays, each slot keeps a copy
+//! they form a **tree**, named by a digest of all parts.
+//!
+//! A worker executes each attempt (a *run*) in one of its slots. The slots share one copy of a tree
+//! through an overlay mount (`shared_trees.rs`). Without overlays, each slot keeps its own copy
 //! (`slot_trees.rs`).
 
 use std::collections::BTreeMap;
@@ -49,13 +51,13 @@ impl<'a> InputTree<'a> {
         {
             archives.entry(&input.name).or_default().push(input);
         }
-        // Cache nothing if other tasks' outputs (`made_inputs`) are merged into the sandbox, or if
-        // an archive is unpacked at the top of the sandbox (`HERE`). The field `overlay` requests
-        // such a merge, and is unrelated to overlay mounts.
+        // `made_inputs` are outputs of other tasks. Their `overlay` field is unrelated to overlay
+        // mounts: it means that the files are merged into another input directory.
         let has_merged_input = run
             .made_inputs
             .iter()
             .any(|made_input| made_input.overlay.is_some());
+        // An archive named `HERE` is unpacked at the top of the sandbox, so it overlaps everything.
         if has_merged_input || archives.keys().any(|name| name.as_str() == HERE) {
             return Vec::new();
         }
@@ -125,7 +127,7 @@ impl<'a> InputTree<'a> {
             ..input.clone()
         };
         for input in &self.archives {
-            // `&Some` keeps every entry of the archive, under its own name.
+            // The last argument can rename or skip entries. `&Some` keeps them all unchanged.
             let unpacked = unpack_archive(store, run, dir, &with_destination(input), &Some)?;
             names.extend(unpacked.names);
             directories.extend(unpacked.directories);
@@ -144,8 +146,8 @@ impl RunSpec {
     /// copying them. Returns 0 if a mount is impossible or not worthwhile.
     pub fn overlay_bytes(&self) -> u64 {
         if !self.allows_overlay() || self.software.is_some() {
-            // Runs with a software package are excluded, because Apptainer may be a setuid program,
-            // which fails in the user namespace that an overlay may need.
+            // A run's `software` may be an Apptainer container. An overlay may need a user
+            // namespace, in which a setuid installation of Apptainer fails.
             return 0;
         }
         let trees = self.shareable_trees();
@@ -158,7 +160,7 @@ impl RunSpec {
     }
 
     /// Returns the trees that can be shared through an overlay. A run with checkpoints has none,
-    /// because a snapshot must track changes to each input file.
+    /// because a checkpoint must track changes to each input file.
     pub(super) fn shareable_trees(&self) -> Vec<InputTree<'_>> {
         if self.allows_overlay() && self.checkpoint.is_none() {
             InputTree::find_all(self)
@@ -167,9 +169,9 @@ impl RunSpec {
         }
     }
 
-    /// Returns whether the run may use an overlay mount. An in-place run cannot, because it has no
-    /// sandbox. A function call cannot, because its server process keeps one sandbox for many
-    /// calls.
+    /// Returns whether the run may use an overlay mount. An in-place run cannot, because it works
+    /// in the user's directory instead of a sandbox. A function call cannot, because one server
+    /// process executes many calls in the same sandbox.
     pub(super) fn allows_overlay(&self) -> bool {
         self.call.is_none() && self.in_place.is_none()
     }

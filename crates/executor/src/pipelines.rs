@@ -1,9 +1,9 @@
 //! Finds the filter processes in a task's shell pipelines, such as `tee` in `simulate | tee log`,
 //! so that they can be spared when the task is sent SIGTERM.
 //!
-//! SIGTERM would kill a filter before the upstream program has saved its checkpoint, so the
-//! snapshot would lack the program's last output. A filter needs no signal, because it exits at the
-//! end of its input.
+//! On SIGTERM, `simulate` may keep running for a while to save a checkpoint. `tee` would die at
+//! once, so `log` would lack the last output of `simulate`. A filter needs no signal, because it
+//! exits at the end of its input.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -29,7 +29,7 @@ pub trait RoleStateMachine:
     /// each file's digest to its size.
     fn start(
         now: Time,
-        part: &Self::Config,
+        config: &Self::Config,
         records: &[Vec<u8>],
         contents: &BTreeMap<Digest, u64>,
     ) -> Self;
@@ -42,7 +42,7 @@ pub trait RoleStateMachine:
     /// Makes a scheduler place tasks by `policy`.
     fn set_placement_policy(&mut self, _policy: Arc<dyn muster_sched::PlacementPolicy>) {}
 
-    /// Enables the activity reports and core time accounting that real daemons have.
+    /// Enables the activity reports and the ledger of used core time, as in real daemons.
     #[must_use]
     fn with_ledger(self) -> Self
     where
@@ -78,7 +78,7 @@ pub enum LocalEffect {
     ReadOutput(Box<OutputRead>),
 }
 
-/// An input that only workers or only foremen receive.
+/// An input that is specific to one role: worker, foreman or user.
 #[derive(Clone, Debug)]
 pub enum LocalInput {
     /// The run with this ID has ended by itself, and its outputs are collected.
@@ -118,8 +118,8 @@ pub struct SimulatedRun {
     pub gpus: Vec<u32>,
     /// The input files, which must be in the worker's store.
     pub inputs: Vec<InputFile>,
-    /// Inputs that other tasks produced. If such an input is transferred as a separate file, it
-    /// also appears in `inputs`.
+    /// Inputs that other tasks made. Small files come bundled in one archive, called a pack. The
+    /// other files are also listed in `inputs`.
     pub made_inputs: Vec<MadeInput>,
     /// The software environment of the run.
     pub software: Option<InputFile>,
@@ -130,7 +130,7 @@ pub struct SimulatedRun {
     pub stop_after: Option<Span>,
     /// How long the run may take to exit after being asked to.
     pub grace: Span,
-    /// The microarchitecture level of the host's CPU, or 0 if it is unknown.
+    /// The x86-64 microarchitecture level (1 to 4) of the host's CPU, or 0 if it is unknown.
     pub processor_level: u8,
     /// Whether this host simulates a missing program, so that tasks which need the program fail.
     /// Set by the world.
@@ -144,7 +144,6 @@ pub struct SimulatedRun {
 impl SimulatedRun {
     /// Returns all files that must be in the worker's store.
     pub fn files(&self) -> impl Iterator<Item = &InputFile> {
-        // A pack is one file that bundles several small outputs of a task.
         let packs = self
             .made_inputs
             .iter()
@@ -271,7 +270,7 @@ pub enum Observation<'a> {
         attempt: AttemptId,
         result: &'a RunResult,
     },
-    /// A run was killed, either by its worker or because the worker died.
+    /// A run ended without a result: its worker killed it, died, or could not run it.
     RunKilled {
         actor: ActorId,
         attempt: AttemptId,

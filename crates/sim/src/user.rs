@@ -34,9 +34,9 @@ pub struct Script {
     pub status_interval: Span,
     /// Whether the user also fetches outputs that stay at their site.
     pub fetches_site_outputs: bool,
-    /// Whether the user waits for its pending submit before it confirms deliveries. This matters
-    /// for task graphs: the master keeps an output until its delivery is confirmed, so a task in
-    /// that submit can still use the output as an input.
+    /// Whether the user puts off confirming deliveries while a submit is unanswered. The master
+    /// keeps an output until its delivery is confirmed, so a task in that submit can then still use
+    /// the output as an input. Applies only to scripts with task dependencies.
     pub defers_deliveries: bool,
 }
 
@@ -47,11 +47,12 @@ pub enum UserAction {
     /// when the script is written, so a dependency on task 3 means the third task that this user
     /// submitted.
     Submit(Arc<Template>, Vec<TaskBody>),
-    /// Submits tasks that are generated when they are submitted.
+    /// Like `Submit`, but the tasks are generated only when the action is performed.
     SubmitGenerated(Arc<Template>, GeneratedTasks),
     /// Cancels every known task whose ID modulo `divisor` is `remainder`.
     Cancel { divisor: u64, remainder: u64 },
-    /// Corrects the inputs of some failed tasks (`Amend`), and retries failed tasks (`RunAgain`).
+    /// Picks some of the tasks that have failed so far, and expands into the next two actions:
+    /// `Amend` for some of the picked tasks, then `RunAgain` for all of them.
     Retry,
     /// Replaces the inputs of these failed tasks.
     Amend(Arc<Template>, Vec<(TaskId, TaskBody)>),
@@ -135,7 +136,8 @@ pub struct User {
     submits: Vec<(TaskId, TaskId)>,
     /// The running total of tasks. For example, submits of 3 and 5 tasks give `[3, 8]`.
     task_counts: Vec<u64>,
-    /// The accepted submits, by first task. Kept only if the script contains a retry.
+    /// The accepted submits, by first task, from which a `Retry` action builds corrected tasks.
+    /// Kept only if the script contains a `Retry`.
     retriable: BTreeMap<TaskId, Submit>,
     /// The new IDs that the master gave to retried tasks.
     retries: BTreeSet<TaskId>,
@@ -175,10 +177,11 @@ type UserOutputs = Vec<Output<Vec<u8>, LocalEffect>>;
 impl User {
     /// Creates a user at the start of its script.
     pub fn new(now: Time, script: &Script) -> Self {
-        let is_graph = |(_, action): &(Time, UserAction)| matches!(action, UserAction::Submit(_, bodies) if bodies.iter().any(|body| !body.dependencies.is_empty()));
+        let has_dependencies = |(_, action): &(Time, UserAction)| matches!(action, UserAction::Submit(_, bodies) if bodies.iter().any(|body| !body.dependencies.is_empty()));
         Self {
-            deferred_deliveries: (script.defers_deliveries && script.actions.iter().any(is_graph))
-                .then(Vec::new),
+            deferred_deliveries: (script.defers_deliveries
+                && script.actions.iter().any(has_dependencies))
+            .then(Vec::new),
             session: script.session,
             actions: script.actions.iter().cloned().collect(),
             status_interval: script.status_interval,
@@ -348,6 +351,7 @@ impl User {
                     let files = if self.fetches_site_outputs {
                         Vec::from_iter(ran.files())
                     } else {
+                        // Only the files that were sent to the master.
                         Vec::from_iter(ran.travelling())
                     };
                     files.iter().map(|file| (file.digest, file.bytes)).collect()
@@ -403,8 +407,8 @@ impl User {
                 bytes,
                 urgency: Urgency::default(),
             }),
-            // Leave the task undelivered. The checkers report both the missing file and the missing
-            // outcome.
+            // Only outputs at a site may be absent. Leave the task undelivered, so that the
+            // simulation's invariant checkers report the missing file and the missing outcome.
             FetchResult::Absent if !self.site_outputs.contains(&digest) => {}
             FetchResult::Stored | FetchResult::Absent => {
                 self.site_outputs.remove(&digest);

@@ -85,8 +85,8 @@ pub(super) fn fetch<'a>(
             // Acquire a download permit per attempt and release it for each pause, so that one
             // stalled peer does not hold up the others.
             let permit = store.threads().downloads.acquire().await;
-            // Only one process per host fetches a given file: the process that gets its claim. The
-            // other processes wait, and then copy the file locally.
+            // Only one process per host fetches a given file: the first to claim it. The other
+            // processes wait, and then copy the file locally.
             let pause = match store.look_up_on_host(HashTree { digest, bytes }).await {
                 HostLookup::Stored => return FetchResult::Stored,
                 HostLookup::Wait => POLL_INTERVAL,
@@ -101,6 +101,7 @@ pub(super) fn fetch<'a>(
                     if let Some(result) = result {
                         return result;
                     }
+                    // No result means that the peer is busy.
                     BUSY_PAUSE
                 }
             };
@@ -197,7 +198,7 @@ async fn fetch_from(
     Some(FetchResult::Failed)
 }
 
-/// Fetches the missing parts over `link`, and publishes the complete file.
+/// Fetches the missing parts over `link`, and makes the complete file visible in the store.
 pub(super) async fn fetch_missing(
     link: &Link,
     store: &StoreHandle,
@@ -285,9 +286,9 @@ pub(super) async fn send(
         let open_result = store.open_parts(digest, ranges.clone()).await;
         match open_result.map_err(|error| log_read_error(&error))? {
             Some(PartsSource { reader, progress }) => {
-                // Upload permits limit the number of open files. A file that is still arriving
-                // gives its permit back, because that file is open anyway and sending it may
-                // involve long waits for other peers.
+                // Upload permits limit the number of open files. Release the permit if the file is
+                // still arriving (`progress` is set), because the file is then open anyway, and
+                // sending it may involve long waits for other peers.
                 let permit = progress.is_none().then_some(permit);
                 break (reader, progress, permit);
             }
@@ -353,7 +354,7 @@ impl PartsSource {
     }
 }
 
-/// How often to check for a file that another process or task is fetching.
+/// How often to check for a file that another process or async task is fetching.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The interval at which a claim is renewed while a transfer makes progress.
 const CLAIM_RENEW_INTERVAL: Duration = Duration::from_secs(3);

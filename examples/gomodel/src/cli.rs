@@ -1,5 +1,5 @@
 //! Parses and runs the two subcommands: `step` advances a protein simulation, and `describe`
-//! summarises a structure.
+//! summarises the protein's native (folded) structure.
 
 use std::ffi::OsString;
 use std::io::{self, Write};
@@ -94,10 +94,10 @@ impl Step {
 
     fn run(&self) -> Result<String, Trouble> {
         let native = native::read(&self.native)?;
-        let field = Field::of(&native);
+        let force_field = Field::of(&native);
         let (mut state, mut random) = self.initial_state(&native)?;
         let measurements = langevin::integrate(
-            &field,
+            &force_field,
             Bath::at(self.temperature),
             self.steps,
             &mut state,
@@ -110,7 +110,7 @@ impl Step {
             measurements.energy,
             measurements.energy_mean,
             measurements.kinetic_temperature,
-            measure::contacts_formed(field.contacts(), &state.beads),
+            measure::contacts_formed(force_field.contacts(), &state.beads),
             measure::rmsd(&state.beads, &native),
             self.steps,
             self.temperature,
@@ -123,6 +123,7 @@ impl Step {
     fn initial_state(&self, native: &[[f64; 3]]) -> Result<(State, Random), Trouble> {
         if let Some(path) = &self.state {
             let mut state = State::read(path, native.len())?;
+            // Rescale the velocities if the state was saved at another temperature.
             state.move_to(self.temperature);
             let random = Random::seeded(self.seed, state.steps);
             return Ok((state, random));
@@ -134,13 +135,13 @@ impl Step {
 
 fn describe(path: &std::path::Path) -> Result<String, Trouble> {
     let native = native::read(path)?;
-    let field = Field::of(&native);
-    let energy = field.apply(&native, &mut vec![[0.0; 3]; native.len()]);
+    let force_field = Field::of(&native);
+    let energy = force_field.apply(&native, &mut vec![[0.0; 3]; native.len()]);
     Ok(format!(
         "{{\"residues\":{},\"bonds\":{},\"contacts\":{},\"native_energy\":{energy}}}",
         native.len(),
-        field.bond_count(),
-        field.contacts().len(),
+        force_field.bond_count(),
+        force_field.contacts().len(),
     ))
 }
 

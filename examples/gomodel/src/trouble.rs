@@ -1,4 +1,7 @@
-//! The program's errors and their messages.
+//! The errors of `gomodel`, a protein simulation, and their messages.
+//!
+//! The program reads a protein's structure from a PDB (Protein Data Bank) file. Each amino acid's
+//! central carbon atom (C-alpha, or CA) becomes one bead of the simulated chain.
 
 use std::fmt;
 use std::io;
@@ -15,7 +18,7 @@ pub enum Trouble {
     Print { source: io::Error },
     /// A C-alpha record lacks three coordinates in the columns that the PDB format specifies.
     Record { path: PathBuf, line: usize },
-    /// The structure has too few or too many C-alpha atoms for this model.
+    /// The structure has too few or too many beads for this model.
     Beads { path: PathBuf, found: usize },
     /// Two consecutive C-alpha atoms are too close or too far apart to be neighbours in one chain.
     Gap {

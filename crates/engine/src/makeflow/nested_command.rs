@@ -1,4 +1,4 @@
-//! Builds the command that runs a nested workflow.
+//! Builds the command for a Makeflow rule that runs another workflow file (a nested workflow).
 
 use std::collections::BTreeMap;
 use std::io;
@@ -42,10 +42,10 @@ pub fn own_program() -> io::Result<Vec<String>> {
 pub fn nested_command(
     mut argv: Vec<String>,
     makeflow: &Makeflow,
-    number: u32,
+    rule_index: u32,
     uses: &NestedUses<'_>,
 ) -> String {
-    let rule = &makeflow.rules[number as usize];
+    let rule = &makeflow.rules[rule_index as usize];
     let (file, directory, arguments) = match &rule.action {
         Action::Command(command) => return command.clone(),
         Action::Workflow {
@@ -56,14 +56,17 @@ pub fn nested_command(
     };
     // Rules that run the same workflow file need separate logs.
     if uses[&(file.as_str(), directory.as_deref())] > 1 {
-        let first = rule.outputs.first();
-        let log_id = first.map_or(number.into(), |output| name_hash(makeflow.name(output)));
+        let first_output = rule.outputs.first();
+        let log_id =
+            first_output.map_or(rule_index.into(), |output| name_hash(makeflow.name(output)));
         argv.push(format!("--makeflow-log={file}.{log_id:x}.makeflowlog"));
     }
     if let Some(directory) = directory {
         argv.extend(["-X".to_owned(), directory.to_owned()]);
     }
     if let Some(arguments) = arguments {
+        // The arguments are a JSON object. Each field becomes a variable in JX, Makeflow's
+        // JSON-based workflow language.
         argv.push("--jx".to_owned());
         let fields: Option<serde_json::Map<String, serde_json::Value>> =
             serde_json::from_str(arguments).ok();

@@ -1,9 +1,9 @@
-//! Prints the CLI's warnings for library users too: files that a task wrote but did not return,
-//! differences in the worker's environment, and a summary of failures. Each warning goes to
-//! standard error once.
+//! Gives library users the same notes (warnings) that the CLI prints: files that a task wrote but
+//! did not return, differences between the submitter's and the worker's environment, and summaries
+//! of failures. Notes go to standard error, and the first two kinds appear only once per queue.
 //!
-//! Only tasks from `QueueHandle::submit_with` are covered, because Work Queue applications and
-//! workflow engines report their own results. The C library never prints anything.
+//! Only tasks from `QueueHandle::submit_with` are covered. Work Queue applications and workflow
+//! engines submit in other ways, and report their own results. The C library never prints anything.
 
 use std::collections::HashMap;
 use std::io::{self, IsTerminal as _, Write as _};
@@ -25,12 +25,12 @@ pub(super) struct QueueNotes(Mutex<Notes>);
 struct Notes {
     syntax: Syntax,
     is_silent: bool,
-    /// The unfinished tasks, by queue number.
+    /// The unfinished tasks, by their number in this queue.
     open: HashMap<u64, OpenTask>,
     /// The environment that the last submitted task expects on its worker. The next task usually
     /// expects the same, and then shares this `Arc`.
     environment: Arc<ExpectedEnvironment>,
-    /// Whether the warning about files that a task wrote but did not return has been printed.
+    /// Whether the warning about discarded files (written but not returned) has been printed.
     has_warned_of_discarded: bool,
     has_warned_of_environment: bool,
     /// The failures since the last summary, and their count.
@@ -48,8 +48,8 @@ struct OpenTask {
 }
 
 impl QueueNotes {
-    /// Sets the kind of library client, which determines whether warnings are printed and how they
-    /// spell options.
+    /// Sets the calling program's language, which determines whether warnings are printed and how
+    /// they spell options.
     pub fn set_program(&self, language: &str) {
         let mut notes = self.lock();
         notes.is_silent = language == "c";
@@ -65,8 +65,8 @@ impl QueueNotes {
         self.lock().is_silent
     }
 
-    /// Records a task that is being submitted. Skips the environment check for workers that the
-    /// queue started, which inherit the submitter's environment.
+    /// Records a task that is being submitted. If the queue started its own workers, the
+    /// environment is not compared, because those workers inherit the submitter's environment.
     pub fn add_submitted(
         &self,
         number: u64,
@@ -119,10 +119,11 @@ impl QueueNotes {
             .as_ref()
             .filter(|_| !outcome.is_done() && !outcome.is_cancelled())
         {
-            // Report by the master's task id, because that is what `muster explain` and `muster
-            // logs` accept.
+            // The summary names the task by the id in `outcome`, not by `number`, because
+            // `muster explain` and `muster logs` accept only that id.
             notes.failures.0.add(outcome, || {
                 let mut arguments = Vec::from_iter(command.split('\0').map(str::to_owned));
+                // Show `bash` if it ran the command in place of the default shell.
                 if outcome.is_in_bash(false) {
                     "bash".clone_into(&mut arguments[0]);
                 }

@@ -18,12 +18,13 @@ use crate::submit::input_groups::{GroupedTasks, InputGroups};
 /// The tasks that the application has submitted, but the master has not received.
 #[derive(Debug, Default)]
 pub(super) struct UnsentTasks {
-    /// Tasks whose dependencies and keys have not been checked yet, oldest first.
+    /// Tasks whose dependencies and idempotency keys have not been checked yet, oldest first.
     pub unchecked: VecDeque<PendingTask>,
     /// Checked tasks that wait for disk space at the master, by task number.
     pub waiting: BTreeMap<u64, PendingTask>,
     /// The tasks that must end before the next group of `waiting` is sent.
     pub awaited: TaskSet,
+    /// Estimates how large a group's inputs may be to fit on the master's disk.
     pub groups: InputGroups,
     /// Whether the warning about the full disk has been printed.
     pub has_warned: bool,
@@ -34,8 +35,8 @@ pub(super) struct UnsentTasks {
 pub(super) enum WhenFull {
     /// The task waits until earlier tasks have ended.
     Wait,
-    /// The task fails. An application collects no results while it flushes or closes its queue, so
-    /// space might never be freed.
+    /// The task fails. Used, for example, while an application flushes or closes its queue. It
+    /// collects no results then, so space might never be freed.
     Fail,
 }
 

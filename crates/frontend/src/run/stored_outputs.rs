@@ -1,5 +1,5 @@
-//! Asks sites whether the outputs that earlier tasks wrote to their storage still exist, so that a
-//! resume can recompute the lost ones (guarantee U2).
+//! Checks whether the outputs that earlier tasks wrote to a site's storage still exist, so that a
+//! resumed run can recompute the lost outputs (U2 in `docs/reference/guarantees.md`).
 
 use std::collections::BTreeSet;
 
@@ -13,8 +13,8 @@ use crate::{Client, ClientError};
 /// The current state of the outputs that earlier tasks wrote to site storage.
 #[derive(Debug, Default)]
 pub(super) struct CheckedOutputs {
-    /// The identity digests of the tasks with an output that is missing, or that another task has
-    /// replaced.
+    /// The tasks that have lost an output: the file is missing, or another task has replaced it.
+    /// Each task is given by its identity, a digest of its command and file names.
     pub lost: BTreeSet<u64>,
     /// Whether a program other than Muster has changed an output. Tasks may not overwrite a changed
     /// file.

@@ -1,5 +1,8 @@
-//! Work Queue's queue-wide and per-category settings, and their conversion to a `Template`, which
-//! holds the resources and scheduling policy of a Muster task.
+//! The settings of Muster's Work Queue-compatible API.
+//!
+//! A setting applies to the whole queue or to one category (a named group of tasks). For each task,
+//! the settings are converted to a `Template`, which holds the resources and scheduling policy of a
+//! Muster task.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +24,7 @@ pub type Amounts = BTreeMap<String, f64>;
 pub enum Bound {
     /// The minimum allocation.
     Min,
-    /// The default for a task that requests nothing.
+    /// Work Queue's "first allocation": the default for a task that requests nothing.
     First,
     /// The maximum allocation, and the default if `First` is not set.
     Max,
@@ -93,8 +96,8 @@ impl Settings {
             .insert(bound, valid_amounts(amounts));
     }
 
-    /// Sets a tuning parameter, and returns whether the name is known. Parameters with a
-    /// [`limitation`](super::limitation) have no effect.
+    /// Sets a tuning parameter, and returns whether the name is known. The parameters listed in the
+    /// `limitations` module are known but have no effect.
     pub fn tune(&mut self, name: &str, value: f64) -> bool {
         match name {
             "fast-abort-multiplier" => self.set_fast_abort(None, value),
@@ -104,7 +107,8 @@ impl Settings {
         true
     }
 
-    /// Returns the number of waiting tasks below which `hungry` always asks for more.
+    /// Returns the number of waiting tasks below which the API's `hungry` call always tells the
+    /// application to submit more tasks.
     pub(super) fn hungry_minimum(&self) -> u64 {
         self.hungry_minimum.unwrap_or(10)
     }
@@ -114,7 +118,7 @@ impl Settings {
     pub(super) fn allocate(&self, task: &TaskSpec) -> Amounts {
         let mut amounts = valid_amounts(&task.resources);
         // In any mode other than `FIXED`, allocations are based on measured usage. Ignore `First`
-        // then, so that it does not limit them.
+        // in those modes, so that it does not limit the allocations.
         let defaults: &[Bound] = match self.allocation(task) {
             None => &[Bound::First, Bound::Max],
             Some(_) => &[Bound::Max],
@@ -302,6 +306,7 @@ mod tests {
         }
         let percentages = ["never", "own", "as all", "other"]
             .map(|name| template(&settings, name).policy.fast_abort_percent);
+        // Zero disables aborting. A negative or missing multiplier selects the queue's 3.0.
         assert_eq!(percentages, [None, Some(150), Some(300), Some(300)]);
     }
 

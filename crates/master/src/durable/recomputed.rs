@@ -1,9 +1,11 @@
-//! Tracks lost outputs that were recomputed with different contents, for example by a program that
-//! uses random numbers. Tasks that still need such an output get the new version. If both versions
-//! were used, the user is told of a *mixed input* (M10 in `docs/reference/guarantees.md`).
+//! The master's durable record of lost outputs that were recomputed with different contents.
 //!
-//! A *made input* is an input that another task, its producer, created. This table is part of the
-//! durable state.
+//! Suppose that task A, the *producer*, leaves a file at its site. Tasks B and C need that file as
+//! a *made input* (an input that another task made). B reads the file, the site loses it, and A
+//! runs again. If A uses random numbers, the file now differs, and C gets the new version.
+//!
+//! Both versions have then been used, so the user is told of a *mixed input* (M10 in
+//! `docs/reference/guarantees.md`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,8 +27,10 @@ pub struct Recomputed {
     pub lost: Vec<Digest>,
     /// The outputs that the latest rerun left at its site.
     pub outputs: Vec<ReturnedFile>,
-    /// The first task that read a lost version. This can be the producer itself: the outputs that
-    /// its original run sent to the master are not replaced, so they belong with the lost version.
+    /// The first task that read a lost version.
+    ///
+    /// The producer itself counts as a reader if it also sent outputs to the master. A rerun does
+    /// not replace those outputs, so an old summary, for example, may not match the new data.
     pub reader: Option<TaskId>,
 }
 
@@ -92,6 +96,7 @@ impl RecomputedOutputs {
     /// itself. Returns `None` if no task has read a lost version.
     pub fn mixed_input(&self, task: TaskId, body: &TaskBody) -> Option<MixedInput> {
         body.made_inputs().iter().find_map(|made_input| {
+            // If a newer version of this input exists, `task` itself has read the lost version.
             let self_as_reader = self.new_version_of(made_input).map(|_| task);
             let earlier_reader = self
                 .0

@@ -88,8 +88,8 @@ pub(crate) fn pool_notes_of(pools: &PoolTracker, sched: &Scheduler, key: TaskKey
     notes.map(|note| note.note.to_sent_text()).collect()
 }
 
-/// Returns the pools that report a reason for starting no workers at all, whatever the task. Each
-/// pool is paired with the name of its site.
+/// Returns the pools that are idle for a reason that applies to all tasks, each with the name of
+/// its site.
 pub(crate) fn idle_pools(pools: &PoolTracker) -> impl Iterator<Item = (String, IdlePool)> {
     let general_notes = pools.notes().iter().filter(|note| note.tasks.is_none());
     general_notes.filter_map(|note| {

@@ -1,6 +1,9 @@
-//! Tests for tasks that are interrupted when their worker's batch job reaches its time limit. A
-//! task that no job can finish fails after two whole jobs (guarantee S2). An in-place task, which
-//! runs in the user's directory and may keep its own checkpoints, is exempt.
+//! Tests for tasks that are interrupted when their worker's batch job reaches its time limit.
+//!
+//! A task *uses up* a job if it runs for most of the job's time without finishing. After using up
+//! two jobs, the task fails unless a longer job exists (S2 in `docs/reference/guarantees.md`). An
+//! in-place task, which runs in the user's directory, is exempt, because it may keep checkpoints
+//! that Muster cannot see.
 
 use muster_proto::outcome::{Failure, Loss, OutcomeKind};
 use muster_proto::task::{InPlace, Template};
@@ -13,12 +16,12 @@ use crate::harness::{Harness, template};
 #[test]
 fn task_fails_after_using_up_two_jobs() {
     let mut harness = Harness::new();
-    harness.submit_tasks(template(0), 1);
+    harness.submit_tasks(template(NO_RETRIES), 1);
 
     use_up_job(&mut harness, "job1");
     assert!(harness.outcomes().is_empty());
     use_up_job(&mut harness, "job2");
-    harness.advance(Span::secs(2));
+    harness.advance(PAST_NEXT_CHECK);
 
     let kind = &harness.outcomes()[0].kind;
     let OutcomeKind::GivenUp(Failure::OutlastsJobs(job)) = kind else {
@@ -35,15 +38,16 @@ fn task_fails_after_using_up_two_jobs() {
 #[test]
 fn the_second_try_waits_for_nearly_a_whole_job() {
     let mut harness = Harness::new();
-    harness.submit_tasks(template(0), 1);
-    let first = add_job(&mut harness, "first", JOB_TIME_LIMIT);
-    let attempt = harness.take_assigned(first)[0];
+    harness.submit_tasks(template(NO_RETRIES), 1);
+    let first_job = add_job(&mut harness, "first", JOB_TIME_LIMIT);
+    let attempt = harness.take_assigned(first_job)[0];
     harness.advance(JOB_TIME_LIMIT - Span::secs(600));
     let partly_used = add_job(&mut harness, "used", JOB_TIME_LIMIT);
     harness.advance(Span::secs(600));
 
-    end_job(&mut harness, first, attempt);
+    end_job(&mut harness, first_job, attempt);
 
+    // `partly_used` has only 50 of its 60 minutes left, so the task waits for a fresh job.
     assert_eq!(harness.take_assigned(partly_used), []);
     let fresh = add_job(&mut harness, "fresh", JOB_TIME_LIMIT);
     assert_eq!(harness.take_assigned(fresh).len(), 1);
@@ -52,18 +56,18 @@ fn the_second_try_waits_for_nearly_a_whole_job() {
 #[test]
 fn task_that_outlasts_jobs_moves_to_a_longer_job() {
     let mut harness = Harness::new();
-    harness.submit_tasks(template(0), 1);
+    harness.submit_tasks(template(NO_RETRIES), 1);
     use_up_job(&mut harness, "job1");
-    let second = add_job(&mut harness, "job2", JOB_TIME_LIMIT);
-    let attempt = harness.take_assigned(second)[0];
+    let second_job = add_job(&mut harness, "job2", JOB_TIME_LIMIT);
+    let attempt = harness.take_assigned(second_job)[0];
     harness.advance(JOB_TIME_LIMIT);
     let (equal, longer) = (
         add_job(&mut harness, "equal", JOB_TIME_LIMIT),
         add_job(&mut harness, "longer", JOB_TIME_LIMIT + JOB_TIME_LIMIT),
     );
 
-    end_job(&mut harness, second, attempt);
-    harness.advance(Span::secs(2));
+    end_job(&mut harness, second_job, attempt);
+    harness.advance(PAST_NEXT_CHECK);
 
     assert_eq!(harness.take_assigned(equal), []);
     assert_eq!(harness.take_assigned(longer).len(), 1);
@@ -84,13 +88,13 @@ fn in_place_task_that_outlasts_jobs_only_causes_a_warning() {
         in_place: Some(in_place),
         inputs: Vec::new(),
         outputs: Vec::new(),
-        ..template(0)
+        ..template(NO_RETRIES)
     };
     harness.submit_tasks(template, 1);
 
     for job in ["job1", "job2", "job3", "job4"] {
         use_up_job(&mut harness, job);
-        harness.advance(Span::secs(2));
+        harness.advance(PAST_NEXT_CHECK);
     }
 
     assert!(harness.outcomes().is_empty());
@@ -105,6 +109,7 @@ fn use_up_job(harness: &mut Harness, name: &str) {
     end_job(harness, worker, attempt);
 }
 
+/// Connects an idle one-core worker whose batch job ends after `span`.
 fn add_job(harness: &mut Harness, name: &str, span: Span) -> LinkId {
     let link = harness.connect(&samples::peer(Role::Worker, name));
     harness.offer(link, 1);
@@ -113,6 +118,7 @@ fn add_job(harness: &mut Harness, name: &str, span: Span) -> LinkId {
     link
 }
 
+/// Acts as a worker whose job ends: withdraws its cores, reports `attempt` lost, and disconnects.
 fn end_job(harness: &mut Harness, worker: LinkId, attempt: crate::harness::TaskAttempt) {
     let empty_offer = Offer {
         shapes: Vec::new(),
@@ -125,3 +131,6 @@ fn end_job(harness: &mut Harness, worker: LinkId, attempt: crate::harness::TaskA
 }
 
 const JOB_TIME_LIMIT: Span = Span::secs(3_600);
+/// Long enough for the master's once-a-second check for tasks that no job can finish.
+const PAST_NEXT_CHECK: Span = Span::secs(2);
+const NO_RETRIES: u16 = 0;

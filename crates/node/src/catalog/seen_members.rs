@@ -1,8 +1,11 @@
-//! A process-wide cache of the catalog's member addresses, shared by all catalog clients.
+//! A process-wide cache of the addresses of the catalog's servers.
 //!
-//! A daemon creates new clients long after it starts, for example when a standby takes over. The
-//! replicas that were configured at startup may no longer exist by then, so a new client falls back
-//! to this cache.
+//! The catalog is a replicated service. A client starts with configured addresses (`replicas`), and
+//! then learns the addresses of the current servers (`members`).
+//!
+//! A daemon creates new clients long after it starts, for example when a standby master takes over.
+//! The configured servers may no longer exist by then, so a new client also tries the members that
+//! earlier clients have seen.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};

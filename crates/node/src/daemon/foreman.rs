@@ -1,5 +1,5 @@
-//! Starts a foreman: opens its journal and store, follows the site's rules, and runs the event
-//! loop.
+//! Starts a foreman: opens its journal and store, watches the site's rules for changes, and runs
+//! the event loop.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -46,7 +46,7 @@ pub struct ForemanOptions {
     /// Masters and foremen that this foreman always takes work from.
     pub parents: Vec<GivenAddress>,
     /// The catalog to register in and, optionally, the projects whose masters to look up there. If
-    /// no replicas are given, the foreman waits until a parent announces a catalog.
+    /// no catalog address is given, the foreman waits until a parent announces a catalog.
     pub discovery: Option<(Discovery, Option<NamePattern>)>,
     /// Maximum cache size, not counting files that running and waiting tasks need.
     pub cache_bytes_max: u64,
@@ -72,8 +72,8 @@ pub struct ForemanRules {
     pub projects: ProjectRules,
 }
 
-/// Starts a task that sends each change of the site's rules to the foreman's state machine. Returns
-/// a channel with the rules that say which projects the foreman may connect to.
+/// Spawns an async task that sends each change of the site's rules to the foreman's state machine.
+/// Returns a channel with the rules that say which projects the foreman may connect to.
 fn follow_rules(
     rules: crate::site_rules::RulesWatch,
     weights: watch::Receiver<KnownItems>,
@@ -123,7 +123,7 @@ async fn forward_rules(
     }
 }
 
-/// Returns the project weights in the catalog, which apply unless the site overrides them.
+/// Returns the projects' fair-share weights from the catalog. The site may override them.
 fn catalog_weights(items: &KnownItems) -> BTreeMap<String, u32> {
     let items = items.iter().flatten();
     let weights = items.filter_map(|(name, item)| {
@@ -227,7 +227,7 @@ pub fn run_foreman(options: &ForemanOptions) -> Result<(), DaemonError> {
 }
 
 /// Applies the options that `ForemanConfig` does not cover. With a task log, also enables usage
-/// accounting, which imports earlier usage from that log if it has none yet.
+/// accounting (the ledger). An empty ledger imports earlier usage from the task log.
 fn configure(foreman: Foreman, options: &ForemanOptions) -> Foreman {
     let foreman = foreman
         .with_pool_table()
@@ -287,7 +287,7 @@ fn open_store(
         store_dir::relocate_store(&common.state_dir, scratch, &journaled_files)?;
     }
     let (store, files) = store_dir::open_journaled_store(&common.state_dir, common.durability)?;
-    // Mark the cached files that the journal does not refer to, so that each is verified once.
+    // Files that the journal does not refer to may not be intact, so have each verified once.
     store.distrust(
         files
             .iter()
@@ -299,7 +299,7 @@ fn open_store(
 }
 
 /// Loads the foreman's certificate. If there is none, obtains one from a parent or from the local
-/// authority.
+/// certificate authority.
 fn load_identity(options: &ForemanOptions) -> Result<Credentials, DaemonError> {
     let wanted = state::WantedIdentity {
         role: Role::Foreman,

@@ -46,7 +46,7 @@ pub struct MasterOptions {
     /// The project whose queue the master owns.
     pub project: String,
     /// Path of the address file, from which this user's commands learn where the master listens.
-    /// `None` for a master that serves a single command.
+    /// `None` for a short-lived master that serves a single command.
     pub address_file: Option<PathBuf>,
     /// The addresses to put in invitations. If empty, the host's addresses are used.
     pub advertise: Vec<String>,
@@ -71,7 +71,7 @@ pub struct MasterOptions {
 pub enum MasterStart {
     /// Resume the role recorded in the state directory.
     Plain,
-    /// Replace another process that has a copy of the same state.
+    /// Replace another master process, using a copy of that master's state.
     TakeOver,
     /// Follow the primary, unless the catalog names this process as the primary.
     Standby,
@@ -120,8 +120,12 @@ impl AddressFile {
         let (host, state_dir) = (state::host_name(), &options.common.state_dir);
         let dir = std::path::absolute(state_dir).unwrap_or_else(|_| state_dir.clone());
         let advertised = options.advertise.join(",");
-        // The lines are: the listen address, the host name, the state directory, the addresses for
-        // other hosts that share the home directory, and the addresses for join tokens.
+        // The lines are:
+        // 1. the listen address
+        // 2. the host name
+        // 3. the state directory
+        // 4. the addresses for other hosts that read this file from a shared home directory
+        // 5. the addresses to put in invitations
         let text = |address| {
             let external = advertised_addresses(address, &[]).join(",");
             format!(
@@ -149,8 +153,9 @@ impl Drop for AddressFile {
     }
 }
 
-/// Removes the address file left behind by a killed primary that used this state directory.
-/// Otherwise commands would mistake the standby for the primary.
+/// Removes the address file if it names this host and state directory. A primary that is killed
+/// leaves the file behind. If that master restarts as the standby, commands would still take it for
+/// the primary.
 pub(super) fn remove_stale_address(options: &MasterOptions) {
     // The second and third lines of the file name the host and the state directory.
     if let Some(path) = &options.address_file
@@ -204,8 +209,8 @@ pub(super) async fn run_primary(
     store.distrust(digests.filter(|digest| !master.state().is_referenced(*digest)));
     let master = configure(master, clock, options, owner.clone(), event_log.as_ref());
     let primary = primary_config(options, &master, &config, &role);
-    // Only a long-running master records in the catalog that it is the primary. A master that runs
-    // inside a program, or serves a single command, gets a new id at each start.
+    // Only a long-running master records in the catalog that it is the primary. Other masters run
+    // inside a program or serve a single command, and have no id that lasts across starts.
     let is_long_running = context.kind == MasterKind::Daemon && options.address_file.is_some();
     let record_catalog = catalog.as_ref().filter(|_| is_long_running);
     if let Some(catalog) = record_catalog {
@@ -247,7 +252,7 @@ pub(super) async fn run_primary(
     finish(serve(context, master, opened).await, tasks, session).await
 }
 
-/// The resources that a master's driver needs.
+/// The resources that a master's driver (its event loop) needs.
 struct OpenedMaster {
     clock: Clock,
     credentials: Arc<Credentials>,
@@ -256,6 +261,7 @@ struct OpenedMaster {
     store: Arc<ContentStore>,
     event_log: Option<EventLog>,
     acceptor: Option<Acceptor>,
+    /// State shared with the async tasks that copy the master's state to a standby or a backup.
     copies: Copies,
     observer: Option<Observer<Master>>,
     addresses: driver::AddressBook,
@@ -337,8 +343,8 @@ fn primary_config(
     }
 }
 
-/// Stops the background tasks after the driver has returned. A replaced master does not unregister,
-/// because its successor now uses the name.
+/// Stops the background tasks after the driver has returned. A replaced master does not unregister
+/// from the catalog, because its successor is registered under the same name.
 async fn finish(
     result: Result<(), DaemonError>,
     tasks: PrimaryTasks,
@@ -368,8 +374,8 @@ pub(super) fn load_identity(options: &MasterOptions) -> Result<Credentials, Daem
     state::load_or_issue_identity(&options.common, &identity, &[])
 }
 
-/// Loads the file in which the state directory records its role, and sets the role to a primary
-/// without a standby. Fails for a former standby whose journal is still empty.
+/// Opens the state directory's role file, and records this master as a primary without a standby
+/// (`Alone`). Fails for a former standby (`Mirror`) that has not copied any journal records yet.
 fn open_role(
     options: &MasterOptions,
     start: PrimaryStart,
@@ -478,7 +484,8 @@ fn open_event_log(options: &MasterOptions) -> Result<Option<EventLog>, DaemonErr
     })
 }
 
-/// Warns if the master skips task ids because its state may be an outdated copy.
+/// Warns if the master skips task ids. It does so if its state may be an outdated copy, because the
+/// original master may have issued those ids after the copy was made.
 fn report_skipped_tasks(master: &Master) {
     let numbering = &master.state().numbering;
     if master.skipped_tasks() > 0 {

@@ -17,7 +17,8 @@ pub struct RankPlot {
     pub description: String,
     /// The names of the ranks, lowest first.
     pub rank_names: Vec<String>,
-    /// The rank of each replica at the start and after each round. All replicas have equally many entries.
+    /// Each replica's path: its rank at the start and after each round. All paths are equally long.
+    /// The first replica starts coldest, and the last starts hottest.
     pub paths: Vec<Vec<usize>>,
 }
 
@@ -146,7 +147,7 @@ impl RankPlot {
         let highlight_index = self
             .highlighted_replicas()
             .iter()
-            .position(|emphasized| *emphasized == replica);
+            .position(|highlighted| *highlighted == replica);
         let (style, class) = highlight_index.map_or((SeriesStyle::FaintLine, "tick"), |n| {
             (SeriesStyle::StrongLine(n), "direct")
         });
@@ -195,6 +196,7 @@ mod tests {
     #[test]
     fn curve_is_flat_until_rank_changes() {
         let path = curve(&[(0.0, 0.0), (10.0, 0.0), (20.0, 30.0)]);
+        // In an SVG path, `M` moves, `H` draws a horizontal line, and `C` draws a Bézier curve.
         assert_eq!(path, "M0 0H10C15 0 15 30 20 30");
     }
 

@@ -9,7 +9,8 @@ use muster_proto::Capabilities;
 use super::{ChildId, Scheduler};
 
 impl Scheduler {
-    /// Sets the capabilities of a child's release. They take effect with the child's next offer.
+    /// Sets the capabilities of a child's release. They take effect when the child next offers its
+    /// resources.
     pub fn set_capabilities(&mut self, child: ChildId, capabilities: Capabilities) {
         if let Some(number) = self.children.find(child) {
             self.children.get_mut(number).capabilities = capabilities;
@@ -67,7 +68,8 @@ impl Scheduler {
         }
     }
 
-    /// Adds required capabilities to a class. O(children) if any capability is new.
+    /// Adds to the capabilities that a class needs, and excludes the children that lack them.
+    /// O(children) if any capability is new.
     pub(super) fn add_needs(&mut self, class: u32, needs: Capabilities) {
         let current_needs = &mut self.classes.get_mut(class).needs;
         if current_needs.contains(needs) {

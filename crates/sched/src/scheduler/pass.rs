@@ -1,17 +1,19 @@
-//! The scheduling pass, which visits the classes (queues of tasks with equal requirements) in
-//! scheduling order and places their tasks.
+//! The scheduling pass, which places waiting tasks on children (workers and foremen).
 //!
-//! Each submitter's next class is called a **head**, and the heads take turns by fair share. A
-//! class that finds no slot is **blocked**: later classes are kept off the workers that the blocked
-//! class needs. A **miss** is a visit to a class that cannot place its next task.
+//! Tasks with equal requirements wait in one queue, called a **class**. A pass first serves the
+//! classes whose **supply** of workers is scarce, such as GPU tasks, and then all other classes.
+//! In both rounds, each submitter's next class (its **head**) competes for a turn by fair share.
 //!
-//! A class's **supply** is scarce if only few workers can run it, and ample otherwise. Scarce
-//! classes are served first. A child is a worker or foreman.
+//! A class that finds no slot is **blocked**, and later classes are kept off the workers that it
+//! needs. For example, one-core tasks must not keep taking the cores that an earlier eight-core
+//! task is waiting for.
 //!
-//! After [`BLOCKED_MAX`] classes have placed nothing, the pass switches to searching by **step** (a
-//! group of similarly sized classes, see `ladder`). It then visits only classes that fit some free
-//! resources. The cost of a pass therefore grows with the number of steps, not with the number of
-//! distinct requests.
+//! There can be 100,000 classes, so a pass cannot afford to visit them all. It counts its
+//! **misses**: visits to a class that cannot place its next task. After [`BLOCKED_MAX`] misses, it
+//! visits only classes that fit some free resources.
+//!
+//! The pass finds those classes in the `ladder`, an index that groups classes of similar size into
+//! **steps**. Its cost therefore grows with the number of steps, not with the number of classes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
@@ -30,21 +32,21 @@ use super::{Placement, PlacementProgress, Scheduler, TaskInputs};
 pub(super) struct Pass {
     /// The classes that found no slot, in scheduling order.
     pub blocked: Vec<u32>,
-    /// When the scheduler last began to keep slots free for a master that is about to send a task
+    /// When the scheduler last began to hold slots free for a master that is about to send a task
     /// (see `awaited_master`).
     held_from: Option<Time>,
-    /// Until when the last pass keeps slots free for that master, if it does.
+    /// Until when the last pass holds slots free for that master, if it does.
     pub held_until: Option<Time>,
 }
 
 /// The state of a pass that has switched to searching by step.
 #[derive(Default)]
 struct StepSearch {
-    /// The next class of each step that may find a slot.
+    /// For each step, the sort key (`Rank`) of the next class to visit.
     next: BTreeSet<Rank>,
     /// The largest task sizes for which some child may have a slot.
     free_sizes: Vec<Size>,
-    /// Whether tasks were placed since `free` was collected.
+    /// Whether tasks were placed since `free_sizes` was collected.
     is_outdated: bool,
     /// For each step, the number of classes that placed nothing although their size fits.
     misses: BTreeMap<u32, u32>,
@@ -198,13 +200,14 @@ impl Scheduler {
         PlacementProgress::Complete
     }
 
-    /// Starts a search by step with the first promising class in each step. Returns `None` if there
-    /// are too few classes to be indexed.
+    /// Starts a search by step at each step's first class that is worth visiting. Returns `None` if
+    /// there are so few classes that no ladder was built.
     fn begin_step_search(&self) -> Option<StepSearch> {
         let (ladder, mut search) = (self.order.open_ladder()?, StepSearch::default());
         if self.may_have_free_cores() {
             search.free_sizes = self.leasable_sizes();
         } else if self.pass.blocked.len() == BLOCKED_MAX {
+            // No class can be placed or marked as blocked, so the search stays empty.
             return Some(search);
         }
         search.next = ladder
@@ -224,6 +227,7 @@ impl Scheduler {
             &self.classes.get(missed.class).spec.size(),
             &search.free_sizes,
         );
+        // A class is parked if no child could run it, even with all resources free.
         let is_set_aside = self.pass.blocked.contains(&missed.class)
             || self.order.parked().contains(&missed.class);
         let misses = search.misses.entry(missed.step).or_default();
@@ -323,8 +327,9 @@ impl Scheduler {
         }
     }
 
-    /// Whether free slots may be kept for a master now. They are kept for at most one second a minute,
-    /// so a master that always replies late hardly delays the other masters.
+    /// Whether free slots may be held for a master now. Holds are limited to one second
+    /// (`REPLY_WAIT`) per minute (`LONG_RUN`), so that a master whose next task always comes too
+    /// late hardly delays the other masters.
     fn may_hold(&mut self) -> bool {
         let now = self.now;
         let period_start = self.pass.held_from.filter(|from| *from + LONG_RUN > now);
@@ -358,8 +363,8 @@ const LONG_RUN: Span = Span::secs(60);
 /// The maximum number of passes in one call. Each further pass fills the workers that the previous
 /// pass has released.
 const PASSES_MAX: usize = 4;
-/// The maximum number of blocked classes that keep later classes from prefetching. Further classes
-/// wait longer instead.
+/// The maximum number of classes that a pass marks as blocked. No slots are kept for further
+/// classes, so they may wait longer. Also the number of misses that starts the search by step.
 const BLOCKED_MAX: usize = 64;
 /// A pass gives up on a step after this many of the step's classes have placed nothing. The classes
 /// of a step have the same limits, features and exclusions, so whatever stops one usually stops

@@ -21,8 +21,8 @@ pub fn files(report: &RunReport) -> [(&'static str, String); 9] {
     ]
 }
 
-/// Formats the `tasks.csv` of a sweep, one simulation at a time. Each row ends with the seed and the
-/// values of `--set`.
+/// Formats the `tasks.csv` of a sweep (a series of simulations), one simulation at a time. Each row
+/// ends with its simulation's seed and the scenario settings that `--set` overrode.
 #[derive(Debug, Default)]
 pub struct SweepTasks {
     has_header: bool,
@@ -127,10 +127,11 @@ fn run_times(report: &RunReport) -> String {
     file([header(&["to_s", "count"])].into_iter().chain(rows))
 }
 
-/// Exports the main results, and every other result that has a published value.
+/// Exports the key results of the simulation.
 ///
-/// A scenario can reproduce a real system whose results were published. Each entry of
-/// `report.claims` pairs one `published` value with the simulated value, which is called `emerged`.
+/// If the scenario models a real system whose results were published, `report.claims` pairs each
+/// `published` value with the value that `emerged` from the simulation. These pairs are exported
+/// too.
 fn key_results(report: &RunReport) -> String {
     let mut names: Vec<&str> = tables::KEY_RESULTS.iter().map(|(name, _)| *name).collect();
     for claim in &report.claims {

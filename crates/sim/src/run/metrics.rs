@@ -4,10 +4,12 @@
 //! All measurements come from observed events, not from the state of the processes. An attempt is
 //! tracked from its lease until its outcome reaches the user or the next attempt is leased.
 //!
-//! Results are aggregated in two ways. Traffic is summed by the "kind" of each actor (simulated
-//! process): all foremen from one `[[site]]` table of the scenario are one kind. Task statistics
-//! are summed by "group": each master, category, pool and site is a group with its own row in the
-//! report.
+//! Results are aggregated in two ways:
+//!
+//! - Traffic is summed by the *kind* of each actor (simulated process). For example, all foremen
+//!   from one `[[site]]` table of the scenario are one kind.
+//! - Task statistics are summed by *group*. Each master, category, pool and site is a group with
+//!   its own row in the report.
 
 mod attempts;
 mod file_traffic;
@@ -60,7 +62,8 @@ pub(super) struct RunMetrics {
     workers_up_by_pool: Vec<u32>,
     /// The number of attempts that are running now.
     running_attempts: u64,
-    /// Cores times uptime, summed over the workers that have stopped, in core microseconds.
+    /// The core microseconds for which workers were present (cores times uptime). A worker is added
+    /// when it stops. The method of the same name also counts the running workers.
     present_core_us: u128,
     /// The workers' core time before the first submit, in core microseconds.
     core_us_before_submit: u128,
@@ -83,14 +86,14 @@ struct ActorMetrics {
     /// A worker's cores, in thousandths.
     cores_milli: u32,
     memory_bytes: u64,
-    /// Why the worker was asked to stop.
+    /// Why the worker was asked to leave (shut down).
     leave_cause: Option<LossCause>,
     /// Whether the worker ever received a task.
     was_used: bool,
     /// Whether `machine` has been added to `machines_used`.
     is_machine_counted: bool,
     /// The master's ID, if this actor is a master.
-    queue: MasterId,
+    master_id: MasterId,
 }
 
 /// Files that attempts needed, and files that were fetched, each as `(count, bytes)`.
@@ -195,7 +198,7 @@ impl RunMetrics {
         state.leave_cause = None;
     }
 
-    /// Records why a worker is asked to stop.
+    /// Records why a worker is asked to leave (shut down).
     pub fn set_leave_cause(&mut self, actor: ActorId, cause: LossCause) {
         self.actors[actor.0].leave_cause = Some(cause);
     }
@@ -300,11 +303,11 @@ impl RunMetrics {
             }
             Frame::Submitted(reply) => {
                 if let Some(rows) = &mut self.attempts.task_rows {
-                    rows.add_submit_reply(to, self.actors[from.0].queue, reply);
+                    rows.add_submit_reply(to, self.actors[from.0].master_id, reply);
                 }
             }
             Frame::Outcomes(outcomes) => {
-                let master = self.actors[from.0].queue;
+                let master = self.actors[from.0].master_id;
                 self.attempts.outcomes_received(now, master, outcomes);
             }
             _ => {}
@@ -321,7 +324,7 @@ impl RunMetrics {
         if let Frame::Submitted(submitted) = frame
             && let Ok((task, _)) = submitted.result
         {
-            let master = self.actors[from.0].queue;
+            let master = self.actors[from.0].master_id;
             self.attempts
                 .submit_times
                 .add(TaskKey { master, task }, now);
@@ -397,7 +400,7 @@ impl RunMetrics {
     }
 
     pub fn set_master_id(&mut self, actor: ActorId, master_id: MasterId) {
-        self.actors[actor.0].queue = master_id;
+        self.actors[actor.0].master_id = master_id;
         let kind = self.traffic.name_of(self.kind_of_actor[actor.0]);
         let group = self
             .attempts
@@ -406,6 +409,7 @@ impl RunMetrics {
         self.master_groups.insert(master_id, group);
     }
 
+    /// Records a worker's total cores and memory.
     pub fn set_shape(&mut self, actor: ActorId, shape: Resources) {
         let worker = &mut self.actors[actor.0];
         (worker.cores_milli, worker.memory_bytes) = (shape.cores_milli, shape.memory_bytes);
@@ -523,5 +527,5 @@ impl Observer for RunMetrics {
 /// The run time in seconds above which a task is a straggler, by category.
 type AbortThresholds = BTreeMap<String, f64>;
 
-/// The name and latency distribution of each stage of an attempt, such as "lease to worker".
+/// The name and latency distribution of each hop on an attempt's way, such as "lease to worker".
 type HopLatencies = [(&'static str, Quantiles); 4];

@@ -1,11 +1,14 @@
 //! A process's credentials: its certificate, its key, and the certificate authorities that it
 //! trusts.
 //!
-//! A host that joins with an invitation gets credentials of its own, whose key is called the host
-//! key. Each process on that host uses the host key to request a certificate for itself.
+//! A federation (one Muster installation) has its own certificate authority. A process gets its
+//! certificate in one of three ways:
 //!
-//! A site's workers can also use one shared certificate. Each worker then adds a self-signed
-//! certificate that carries its name.
+//! - On the host that holds the authority's key, the process issues the certificate itself.
+//! - Any other host joins with an invitation, and gets credentials whose key is called the *host
+//!   key*. Each process on that host uses the host key to request a certificate.
+//! - A site's workers can share one certificate. Each worker then adds a self-signed certificate
+//!   that carries its name.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -182,17 +185,16 @@ impl Credentials {
     /// Returns whether the certificate currently needs renewal or replacement.
     pub fn renewal_need(&self) -> Need {
         let (current, trusted) = (self.current_certificate(), &self.inner.trusted);
-        let host_key = self.with_sources(|sources| sources.host_key());
-        // Compare the certificate with what is trusted now. `keys[1]` is the host key that
-        // requested it. If the host has since joined again, it has a different host key, and the
-        // certificate counts as belonging to another host.
+        let expected_host_key = self.with_sources(|sources| sources.host_key());
+        let requesting_host_key = current.keys.get(1).copied();
         let standing = if trusted.revocation(&current.keys).is_some()
             || !trusted.has_authority(&current.authority)
         {
             Standing::Refused
-        } else if host_key.is_some_and(|host_key| current.keys.get(1).copied() != host_key)
+        } else if expected_host_key.is_some_and(|expected| requesting_host_key != expected)
             && !current.is_shared
         {
+            // This includes a host that has joined again, because it then has a new host key.
             Standing::OfOtherHost
         } else if current.authority != trusted.authority() {
             Standing::Superseded
@@ -280,15 +282,12 @@ impl Credentials {
         };
         let has_authority = self.has_authority();
         runtime::key_files::save(move || {
-            // Do not overwrite a newer host key. A certificate with only one key digest, on a host
-            // without the authority, is the host's own. If the saved file has a different key, the
-            // host has joined again in the meantime.
+            // A joined host's own certificate names no requesting key, so `keys` has one entry.
+            let is_host_certificate = certificate.keys.len() == 1 && !has_authority;
             let saved = key_files::read(&identity_path(&dir))?
                 .and_then(|text| Certificate::parse(&text).ok());
-            if certificate.keys.len() == 1
-                && !has_authority
-                && saved.is_some_and(|saved| saved.keys != certificate.keys)
-            {
+            // If the host has joined again in the meantime, keep the newer host key in the file.
+            if is_host_certificate && saved.is_some_and(|saved| saved.keys != certificate.keys) {
                 return Ok(());
             }
             key_files::write_atomically(&identity_path(&dir), &certificate.pem, WriteMode::Replace)

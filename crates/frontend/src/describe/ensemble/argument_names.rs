@@ -10,7 +10,8 @@ use crate::describe::arguments::Row;
 use crate::describe::command_files::{LocalEntries, NamedFile};
 use crate::describe::sandbox_name::SandboxName;
 
-/// Returns `row` with its file arguments replaced by sandbox paths, and the files to upload.
+/// Replaces the file paths in `row` (one task's arguments) with sandbox paths. Returns the new row
+/// and the files to upload.
 ///
 /// A file from outside the current directory gets its base name: `../data/a.txt` becomes `a.txt`.
 /// If another argument has taken that name, the command gets the relative path `../data/a.txt`.
@@ -45,8 +46,8 @@ pub(super) fn name_arguments(
         let is_name_free = used_names
             .get(&sandbox_name.name)
             .is_none_or(|other| *other == value);
-        // Upload `../data/a.txt` under that path too, so that the task finds it by either name.
-        // This does not apply to absolute paths.
+        // A file given by a relative path, such as `../data/a.txt`, stays available to the task
+        // under that path, in addition to its base name.
         let mut names: Vec<RelPath> = relative_path
             .clone()
             .filter(|_| !value.starts_with('/'))

@@ -29,6 +29,8 @@ pub(super) struct ParsedCommand {
 }
 
 impl ParsedCommand {
+    /// Parses the command `words`. `sources` supplies one row of arguments per task, for
+    /// placeholders such as `{}`. `entries` tells which paths name local files to upload.
     pub(super) fn new(
         spec: &EnsembleSpec,
         words: &[String],
@@ -45,8 +47,10 @@ impl ParsedCommand {
                 // The command comes from Python's `map`, which says whether it is shell code.
                 return map.is_line;
             }
-            // A single argument runs in a shell in three cases: the user chose a shell; it looks
-            // like shell code and names no file; or it is `{}` and the task arguments are commands.
+            // A command given as a single string runs in a shell if:
+            // - the user chose a shell, or
+            // - the string looks like shell code and names no file, or
+            // - the string is just `{}`, and the arguments that replace it are shell commands.
             !shell.is_default()
                 || is_shell_line(shell_command) && !entries.contains(shell_command)
                 || *shell_command == "{}" && has_command_lines(sources)
@@ -97,8 +101,8 @@ impl ParsedCommand {
                 && !PlaceholderText::new(word, sources).has_placeholders()
                 && entries.contains(word);
             if is_file && index == 0 && is_in_python_environment(word) {
-                // Run the program by absolute path instead of uploading it, because it finds its
-                // libraries relative to its own location.
+                // Run the program by absolute path instead of uploading it, because a program in a
+                // virtual environment finds its libraries relative to its own location.
                 let absolute = absolute_path(word);
                 self.unsent_program = Some(std::mem::replace(word, absolute));
             } else if is_file
@@ -125,8 +129,8 @@ fn is_exported_function(name: &str) -> bool {
     !name.contains(['=', '\0']) && std::env::var_os(format!("BASH_FUNC_{name}%%")).is_some()
 }
 
-/// Whether a program is in a Python virtual environment, which has a `pyvenv.cfg` next to the
-/// program's directory.
+/// Whether a program is in a Python virtual environment, as `env/bin/python` is if
+/// `env/pyvenv.cfg` exists.
 fn is_in_python_environment(word: &str) -> bool {
     let path = local_path(word);
     let environment_root = path.parent().and_then(Path::parent);

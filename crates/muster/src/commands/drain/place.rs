@@ -68,14 +68,17 @@ impl PlaceArgs {
                 )
                 .map(Some);
         }
+        // The master of an active `muster run` can be selected too.
         let master = self.master.with_runs();
         let project = master.name()?;
         master.with_client(async |client| {
             let adds_drain = change == DrainChange::Add && !windows.is_empty();
-let Some(windows) = client.drain(change, windows).await? else {
+            let Some(windows) = client.drain(change, windows).await? else {
                 return Ok(None);
             };
-if adds_drain && let Ok(status) = client.status().await { warn_of_unreachable_sites(&status, "tasks"); }
+            if adds_drain && let Ok(status) = client.status().await {
+                warn_of_unreachable_sites(&status, "tasks");
+            }
             Ok(Some(ChangedDrains {
                 windows,
                 known_names: known_names(client).await,
@@ -106,6 +109,8 @@ if adds_drain && let Ok(status) = client.status().await { warn_of_unreachable_si
             .transpose()
     }
 
+    /// Edits the drain file in the foreman's state directory `dir`. If the foreman is running,
+    /// waits until it has applied the change.
     fn change_at_foreman(
         &self,
         dir: &Path,

@@ -1,5 +1,6 @@
-//! Property tests for job lists: the simulator must run exactly the jobs in the table, in row
-//! order.
+//! Tests for simulating a job list: a CSV table in which each row (job) describes one task. The
+//! simulator must run exactly these tasks. A person's rows with equal submit times are submitted in
+//! row order, except that a row follows the predecessor named in its `after` column.
 
 use muster_proto::rng::Rng;
 
@@ -21,6 +22,7 @@ fn simulated_tasks_match_the_job_list() {
         let sum = |field: fn(&Row) -> u64| rows.iter().map(field).sum::<u64>();
         let core_s = sum(|row| row.cores * row.run_s);
         assert_near(report.core_days.busy * 86_400.0, core_s as f64, 1e-9);
+        // Each input and output crosses the link between the master and site `s` once.
         let link = report.links.iter().find(|link| link.lower == "s").unwrap();
         assert_eq!(link.files_down, sum(|row| row.input_bytes), "seed {seed}");
         assert_eq!(link.files_up, sum(|row| row.output_bytes), "seed {seed}");
@@ -100,6 +102,7 @@ struct Row {
     input_bytes: u64,
     output_bytes: u64,
     person: &'static str,
+    /// The `id` of the predecessor, or empty if there is none.
     after: String,
 }
 
@@ -151,7 +154,7 @@ fn to_table(rows: &[Row]) -> String {
 }
 
 const PEOPLE: [&str; 3] = ["owner", "第二", "第三"];
-/// The `own_input` and `output` sizes are defaults, which rows with their own sizes must override.
+/// `own_input` and `output` set default file sizes, to check that a row's sizes override them.
 const SCENARIO: &str = "master = [{ name = 'm' }]\nsite = [{ name = 's' }]\n\
     pool = [{ name = 'p', site = 's', total_workers = 4, cores = 16, memory = '64GB' }]\n\
     work = [{ from = 'jobs.csv', own_input = '1MB', output = '1MB' }]";
