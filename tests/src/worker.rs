@@ -128,6 +128,7 @@ fn tasks_that_run_together_have_gpus_of_their_own() {
     let mut master = Daemon::master(&fixture, "p");
     let job_variables = [("CUDA_VISIBLE_DEVICES", "4,GPU-7")];
     let _worker = Daemon::worker_with(&fixture, "w1", &master.address(), 2, &job_variables);
+    // Each task waits for the other task's file, so that both run at the same time.
     let barrier_dir = fixture.work().display().to_string();
     let script = format!(
         "touch {barrier_dir}/{{}}; until [ -e {barrier_dir}/1 ] && [ -e {barrier_dir}/2 ]; do sleep 0.01; done; echo $CUDA_VISIBLE_DEVICES"
@@ -181,6 +182,7 @@ fn executable_named_work_queue_worker_runs_a_worker() {
     let address = master.address();
     let copy = fixture.path("work_queue_worker");
     fs::copy(Fixture::binary(), &copy).expect("the executable is copied");
+    // Use the argument syntax of Work Queue's worker, which takes `HOST PORT`.
     let line = format!("-t 24h --wall-time 1h {}", address.replace(':', " "));
     let template = fixture.muster(line);
     let mut command = Command::new(copy);
@@ -253,6 +255,7 @@ fn the_status_says_why_a_task_fits_no_worker() {
         status("--tasks 2 --json").json_lines()[0]["wait"]["kind"],
         "nothing_fits"
     );
+    // `muster wait` prints the reason only once for both tasks.
     let waited = fixture.run(format!("wait --master {address} --timeout 12s 1-2"), LONG);
     assert_eq!(waited.stderr.matches(reason).count(), 1, "{waited:?}");
 }

@@ -3,8 +3,8 @@
 //! supervisors and tasks descend.
 //!
 //! PBS measures, limits and suspends the processes in a job's session, so in a batch job the fork
-//! server stays in that session. Grid Engine suspends only the job's process group. Each task has
-//! its own process group, so the fork server forwards the suspension to the tasks.
+//! server stays in that session. Grid Engine suspends only the job's process group. That misses the
+//! tasks, which each have their own process group, so the fork server relays the suspension.
 
 use std::fs::File;
 use std::io;

@@ -1,4 +1,5 @@
-//! Reports about the site: to parents, to pools and to the site's log.
+//! The foreman's reports about its site. They go to its parents, to the pools that start its
+//! workers, and to the site's log.
 //!
 //! This module may read all state, but records no event and changes no lease.
 //!

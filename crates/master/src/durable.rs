@@ -1,8 +1,8 @@
 //! The master's durable state, and the journal records from which it is rebuilt.
 //!
-//! This module owns all state that survives a restart. It reads neither the in-memory state nor a
-//! clock, and emits no effects, so replaying the journal always gives the same state. Other modules
-//! change it only through `MasterJournal::record`.
+//! This module owns all state that survives a restart. It reads no other state and no clock, and
+//! emits no effects, so replaying the journal always gives the same result. Other modules change
+//! the durable state only through `MasterJournal::record`.
 //!
 //! A task passes through three events, defined in `event`:
 //!

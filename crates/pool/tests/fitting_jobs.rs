@@ -111,7 +111,7 @@ fn random_task_class(rng: &mut Rng) -> ClassSpec {
 /// Returns what the worker started by `script` would offer on `node`, two seconds after it starts.
 fn worker_from_script(script: &str, node: &Node) -> WorkerLimits {
     let line = script.lines().last().expect("the worker's command");
-    let option = |name: &str| {
+    let explicit_option = |name: &str| {
         let value = line
             .split([' ', '\''])
             .find_map(|word| word.strip_prefix(name))?;
@@ -129,7 +129,7 @@ fn worker_from_script(script: &str, node: &Node) -> WorkerLimits {
             .filter(|amount| *amount > 0)
     };
     let option = |name: &str| {
-        option(name).or_else(|| {
+        explicit_option(name).or_else(|| {
             requested(
                 ["--cores=", "--memory=", "--gpus="]
                     .iter()
@@ -187,7 +187,7 @@ fn scheduler_with_task(class: &ClassSpec) -> Scheduler {
 }
 
 /// Submits jobs until a worker takes the task or the pool refuses it. Returns whether the task was
-/// taken, and the number of jobs whose workers stayed idle.
+/// taken, and the number of jobs whose workers stayed idle (`u32::MAX` if the pool never stops).
 fn submit_until_served(definition: &Definition, class: &ClassSpec, node: &Node) -> (bool, u32) {
     let (mut pool, mut now) = (Pool::default(), 1_700_000_000_000);
     let waiting = scheduler_with_task(class).waiting_tasks(None);
@@ -216,6 +216,7 @@ fn submit_until_served(definition: &Definition, class: &ClassSpec, node: &Node) 
         if takes_task(&mut scheduler_with_task(class), &worker) {
             return (true, idle_jobs);
         }
+        // The worker cannot run the task. Let the pool see it connect, stay idle and exit.
         pool.record_submission(number, Ok(number.to_string().into()));
         let connected = BTreeMap::from([(name.clone(), WorkerUse { slots: 1, tasks: 0 })]);
         pool.observe(now, definition, &connected);

@@ -79,7 +79,8 @@ impl PoolChange {
             PoolChangeKind::Same | PoolChangeKind::Limits => {}
         }
         dir.save_definition(&self.target)?;
-        // Record that the batch system accepts the pool's jobs.
+        // No further trial submission is needed: if the jobs changed, the caller has already
+        // checked that the batch system accepts them.
         dir.mark_trial_passed();
         let description = describe(&self.target);
         let before = self.existing.as_ref().map(describe);

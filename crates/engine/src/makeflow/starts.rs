@@ -1,5 +1,5 @@
 //! Starts Makeflow rules: records the state of their inputs, prepares their output directories, and
-//! runs or submits their jobs.
+//! runs or submits their jobs. A job is one execution of a rule, either locally or on a worker.
 
 use std::fs;
 
@@ -63,7 +63,7 @@ impl<'a> Engine<'a> {
         }
     }
 
-    /// Logs that a rule's earlier results are invalid, then starts the rule.
+    /// Starts a rule, after recording in the workflow's log that its earlier results are invalid.
     pub fn start(&mut self, number: u32) -> Result<(), CommandError> {
         self.schedule.start(number);
         let (rule, is_local) = (&self.makeflow.rules[number as usize], self.is_local(number));
@@ -82,7 +82,7 @@ impl<'a> Engine<'a> {
                 let inputs = master_queue.submit(&job)?;
                 if self.has_project() {
                     // The task key is a hash by which a later run recognises an unchanged task. It
-                    // covers the command without the added setup and checks.
+                    // covers the command without the setup and checks that `guarded_command` adds.
                     job.command = unwrapped_command;
                     self.task_keys
                         .insert(number, self.task_key(rule, &job, &inputs));
@@ -174,8 +174,8 @@ impl<'a> Engine<'a> {
         };
         let mut dirs_left_to_rule =
             Vec::from_iter(outputs_without_parent().filter_map(guess_rule_dir));
-        // The previous attempt failed because of this guess, so invert it. If directories were left
-        // to the rule, Muster now creates them. Otherwise the rule must now create them.
+        // Invert the guess if it made the previous attempt fail. If directories were left to the
+        // rule, Muster now creates them. Otherwise the rule must now create them.
         if is_mkdir_retry {
             let outermost = outputs_without_parent()
                 .filter_map(|name| directories_above(name).find(is_missing));

@@ -2,7 +2,8 @@
 //! the fork server or the worker dies, in any order (guarantee W2).
 //!
 //! The worker starts the fork server, which forks one supervisor per slot, which starts the task.
-//! The tests find a task's processes by a unique string in their environment, the marker.
+//! The tests find a task's processes by a unique string in their environment, the marker. Most
+//! tasks start daemons: background processes that detach from the task.
 
 use std::io::BufRead;
 
@@ -137,6 +138,7 @@ fn restarting_slot_kills_its_previous_task() {
     let marker = unique_marker("again");
     supervisor.start(&task_with_daemons(&marker));
     wait_for_daemons(&world.sandbox(0), &marker);
+    // Requesting another supervisor for slot 0 restarts the slot.
     let mut new_supervisor = world.supervisor(0);
     assert!(find_marked_processes(&marker).is_empty());
     assert_eq!(supervisor.receive(), None);
@@ -227,7 +229,7 @@ fn worker_death_kills_task_in_any_kill_order() {
         "server worker stopped",
         "supervisor server worker stopped",
     ];
-    // "0" and "1" are indexes into `CONFINEMENTS`.
+    // "0" and "1" are indexes into `CONFINEMENTS`: a mount namespace, and a plain subreaper.
     for (kill_order, confinement) in orders
         .into_iter()
         .flat_map(|kill_order| [(kill_order, "0"), (kill_order, "1")])

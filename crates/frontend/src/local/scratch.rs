@@ -34,7 +34,8 @@ pub enum Cleanup {
 }
 
 impl Scratch {
-    /// Creates a directory below `base`. With [`Cleanup::Remove`], it first removes directories of killed processes.
+    /// Creates a directory below `base`. With [`Cleanup::Remove`], it first removes directories of
+    /// killed processes.
     ///
     /// # Errors
     /// Fails if `base` cannot be used.
@@ -46,8 +47,8 @@ impl Scratch {
         }
         let number = NEXT_NUMBER.fetch_add(1, Ordering::Relaxed);
         let name = format!("{}-{}-{number}", wall_ms(), std::process::id());
-        // Lock the directory under a temporary name, so that no other process considers it
-        // abandoned.
+        // Other processes remove unlocked directories as abandoned, so use a temporary name until
+        // the directory is locked.
         let temp_path = base.join(format!("{TEMP_PREFIX}{name}"));
         create_private_dir(&temp_path)?;
         let lock = DirLock::acquire(&temp_path).map_err(io::Error::other)?;
@@ -95,10 +96,10 @@ impl Scratch {
 /// # Errors
 /// Fails if the state directory cannot be used.
 pub fn command_scratch(cleanup: Cleanup) -> Result<Scratch, CommandError> {
-    let state = dirs::data()?;
+    let data_dir = dirs::data()?;
     let base = match cleanup {
-        Cleanup::Remove => state.join("runs"),
-        Cleanup::Keep => state.join("kept"),
+        Cleanup::Remove => data_dir.join("runs"),
+        Cleanup::Keep => data_dir.join("kept"),
     };
     Ok(Scratch::create(&base, cleanup).map_err(|source| FileError::new(&base, source))?)
 }
@@ -111,7 +112,7 @@ impl Drop for Scratch {
             // directory. A later process removes whatever remains.
             Cleanup::Remove => {
                 // Close the lock file first, because NFS keeps a deleted file under another name
-                // while it is open.
+                // while it is open, which would prevent removing the directory.
                 drop(self.lock.take());
                 let remove = |_| match muster_executor::remove_tree(&self.path) {
                     Ok(()) => true,

@@ -44,7 +44,8 @@ pub enum Provenance {
 /// the file was written after the incoming result's task was submitted.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum ExistingFile {
-    /// The current command has just downloaded the file as a result of the given task.
+    /// The current command has just downloaded the file as a result. The fields describe the task
+    /// that wrote it.
     JustPlaced(TaskId, Option<ResultSource>, Provenance),
     /// The file was downloaded as a result of a recorded task, and has not changed since.
     Delivered {
@@ -59,16 +60,20 @@ pub(super) enum ExistingFile {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Replace,
-    /// Overwrite the file, and tell the user.
+    /// Replace the file, and name it in a message to the user.
     ReplaceAndName,
     /// Keep the file, and save the result under another name.
     Keep(RenameReason),
-    /// Rename the file, which is an outdated result of the given task.
+    /// Rename the file to make way for the new result. The ID is the task that wrote the file.
     MoveAside(TaskId),
 }
 
 /// Decides what to do when a result of `task` has the same path as an existing file.
 pub(super) fn decide(task: TaskId, result: TaskOrigin, file: ExistingFile) -> Verdict {
+    // The rules compare two recorded tasks in two ways:
+    // - `may_be_overwritten_by`: the file is not worth keeping, for example because `source` failed
+    //   and `incoming` is its retry.
+    // - `is_outdated_by`: both tasks succeeded, and `incoming` is the newer task.
     let incoming = result.recorded;
     let (source, changed_since_submit) = match file {
         ExistingFile::JustPlaced(other_task, source, provenance) => {
@@ -132,6 +137,7 @@ pub(super) fn decide(task: TaskId, result: TaskOrigin, file: ExistingFile) -> Ve
 
 /// Returns whether `source` succeeded and was submitted after `incoming`.
 pub(super) fn is_later(source: ResultSource, incoming: ResultSource) -> bool {
+    // Pretend that `incoming` succeeded, because `is_outdated_by` only orders successful tasks.
     ResultSource {
         has_succeeded: true,
         ..incoming

@@ -1,4 +1,8 @@
 //! The tasks that a command plans to submit.
+//!
+//! Each `muster run` or `muster submit` is a *run*, whose tasks and outcomes are saved in a record
+//! on this computer. A later command can use that record to retry the failed tasks, or to resume
+//! the run and skip the finished tasks.
 
 use std::sync::Arc;
 
@@ -33,7 +37,8 @@ pub struct RunPlan {
     pub repeat: Option<Repeat>,
     /// The unfinished tasks of the recorded run that `muster retry --run` completes.
     pub(super) rest: Option<RestOfRun>,
-    /// For each task of a `muster.map`, the highest run number among the tasks that it depends on.
+    /// For each task of a Python `muster.map` call, the number of the latest run that contains one
+    /// of the task's predecessors.
     pub(super) predecessor_runs: Vec<u64>,
     /// Computes the digests by which tasks are matched across runs.
     pub(super) identities: TaskIdentities,
@@ -49,8 +54,8 @@ pub struct Repeat {
     pub run: Option<RunPart>,
     /// The earlier task for each task in the plan.
     pub tasks: Vec<TaskId>,
-    /// Whether the master reruns the existing tasks, so that this command only sends their new
-    /// input files.
+    /// Whether this command only amends the existing tasks with new input files. The master then
+    /// reruns them.
     pub is_amendment: bool,
 }
 
@@ -141,9 +146,11 @@ impl RunPlan {
         })
     }
 
-    /// Returns the skipped tasks of a resume that has nothing to submit, in the form of a submit,
-    /// so that `muster wait here` still finds them. Returns `None` if this master ran none of the
-    /// skipped tasks.
+    /// Describes the tasks that a resume skips as if they had just been submitted. Returns `None`
+    /// if this master ran none of them.
+    ///
+    /// `muster wait here` and `--after here` refer to the latest submit from this directory, and
+    /// must find the tasks even if the resume had nothing to submit.
     pub fn skipped_tasks_as_submit(&self) -> Option<LastSubmit> {
         let skipped = self.adoption.finished_tasks.iter();
         let mut selection = Vec::from_iter(skipped.map(|&(number, task)| (number, (task, task))));
@@ -178,7 +185,7 @@ impl RunPlan {
         })
     }
 
-    /// Returns the files that recent runs of this command, or of its dependents, have delivered.
+    /// Returns the result files of recent runs that had the same command or depended on it.
     fn earlier_results(&self) -> Result<Vec<String>, CommandError> {
         let (index, mut paths) = (RunIndex::open(&dirs::state()?), Vec::new());
         for record in index
@@ -208,7 +215,7 @@ impl RunPlan {
     }
 }
 
-/// Returns a digest of the values of all rows.
+/// Returns a digest of the argument table, which has one row of values per task.
 pub fn table_digest(ensemble: &Ensemble) -> u64 {
     let (values, mut hasher) = (ensemble.parse_placeholders("{}"), blake3::Hasher::new());
     for row in 0..ensemble.task_count() {

@@ -1,5 +1,5 @@
-//! Store operations other than transfers: measuring disk space, and saving and loading files for
-//! the state machine. The results reach the state machine as [`StoreEvent`]s.
+//! Background work on a daemon's file store: measuring disk space, and saving and loading files.
+//! The daemon's state machine does no I/O itself, and receives the results as [`StoreEvent`]s.
 
 use std::fs::{File, FileTimes};
 use std::io::{self, Read};

@@ -2,8 +2,11 @@
 //! execute task attempts (runs). Builds each run's specification and environment, and classifies
 //! its result.
 //!
-//! An in-place task runs in the user's own directory instead of a sandbox, and brings the
-//! environment of the user's shell.
+//! A task's environment depends on two distinctions:
+//!
+//! - A worker either belongs to a site, or serves a single user command such as `muster run`.
+//! - A task runs either in a sandbox, or *in place* in the user's own directory. An in-place task
+//!   brings the environment of the user's shell.
 
 use std::env;
 use std::ffi::OsString;
@@ -43,8 +46,8 @@ pub struct BaseEnv {
 pub enum EnvSource {
     /// Only the variables that every program needs.
     Clean,
-    /// All variables except Muster's own, and except variables that would make an MPI program join
-    /// the worker's job step.
+    /// All variables except Muster's own, and except variables that would make an MPI program act
+    /// as part of the parallel launch (such as `srun`) that started the worker.
     Worker,
     /// All variables. Used by a worker that serves a single user command and has that command's
     /// environment.
@@ -113,8 +116,8 @@ pub(super) fn shared_spec(
         prefers_bash: start.template.prefers_bash,
         cores_milli: start.resources.cores_milli,
         processors: start.cpus.clone(),
-        // `direct_dir` is a directory on this host that the submitter chooses. A site's worker
-        // ignores it, because submitters must not choose directories on the site's hosts.
+        // A command exchanges files with its own workers through `direct_dir`. A site's worker
+        // ignores the setting, because submitters must not choose directories on the site's hosts.
         direct_dir: (start.template.direct_dir.as_deref())
             .filter(|_| !base_env.belongs_to_site())
             .map(|text| muster_proto::os_text::decode(text).into_owned()),
@@ -242,8 +245,8 @@ fn environment(start: &StartRun, base_env: &BaseEnv) -> Vec<(String, String)> {
     merged
 }
 
-/// Returns the variables that describe the attempt. A function server gets none, because it
-/// outlives the attempt.
+/// Returns the variables that describe the attempt. A function call gets none, because it runs in a
+/// server process that outlives the attempt.
 fn attempt_variables(start: &StartRun) -> Vec<(String, String)> {
     if start.call.is_some() {
         return Vec::new();
@@ -269,7 +272,8 @@ fn set_variable(environment: &mut Vec<(String, String)>, name: &str, value: Stri
 }
 
 /// Converts a finished run to an `AttemptEnd` for the state machine. Also returns the digests of
-/// the inputs that were damaged or could not be staged.
+/// the inputs that were damaged or could not be staged. The `AttemptEnd` is `None` if the run was
+/// recalled before it started.
 pub(super) fn run_end(
     mut finished: FinishedRun,
     inputs: &[InputFile],

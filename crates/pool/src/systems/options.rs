@@ -5,8 +5,9 @@ use super::JobShape;
 use crate::{BatchSystem, Definition};
 
 impl Definition {
-    /// Returns the pool option, `--cores` or `--gpus`, that would make workers offer more than the
-    /// submit options request. For example, `--cores 8 -- -c4` gives `--cores`.
+    /// Checks whether workers would offer more cores or GPUs than their batch jobs get, and returns
+    /// the pool option at fault. For example, with `--cores 8 -- -c4` a worker would offer 8 cores
+    /// in a job with 4, so the result is `--cores`.
     pub fn oversized_option(&self) -> Option<&'static str> {
         let user_shape = self.system.job_shape(self);
         // PBS chunks (per-node requests such as `select=2:ncpus=4`) without a GPU count request
@@ -23,7 +24,7 @@ impl Definition {
         }
     }
 
-    /// Returns the part of a job's size that the pool cannot choose.
+    /// Returns which of a job's resources are fixed, so that the pool cannot fit them to the tasks.
     pub(crate) fn job_shape(&self) -> JobShape {
         let mut shape = self.system.job_shape(self);
         shape.fixes_cores |= self.has_whole_nodes();
@@ -105,7 +106,7 @@ impl Definition {
         Ok(())
     }
 
-    /// Returns the job name in the user's options. Jobs submitted by older releases are listed
+    /// Returns the job name in the submit options. Jobs submitted by older releases are listed
     /// under this name instead of the pool's.
     pub(crate) fn given_job_name(&self) -> Option<&str> {
         let names = self.system.name_options();
@@ -129,12 +130,13 @@ impl Definition {
             .collect()
     }
 
-    /// Returns whether the user's options include any of `names`.
+    /// Returns whether the submit options include any of `names`.
     pub(super) fn has_option(&self, names: &[&str]) -> bool {
         self.option_values(names).next().is_some()
     }
 
-    /// Returns the values of these options, written as `--name=V`, `--name V`, `-n V` or, for Slurm and PBS, `-nV`.
+    /// Returns the values of these options, written as `--name=V`, `--name V`, `-n V` or, for Slurm
+    /// and PBS, `-nV`.
     pub(super) fn option_values<'a>(&'a self, names: &[&str]) -> impl Iterator<Item = &'a str> {
         let allows_joined_value = self.system.has_joined_options();
         self.options

@@ -52,8 +52,8 @@ pub fn describe_failed_run(failure: &Failure, ran: &RunResult) -> String {
     text
 }
 
-/// Returns whether standard error suggests missing privileges. That is a typical failure for tasks
-/// that run in a user namespace so that their inputs can be mounted as an overlay file system.
+/// Returns whether standard error suggests missing privileges. Such failures are typical in a user
+/// namespace, which a worker may use to mount a task's inputs as an overlay file system.
 fn lacks_privileges(stderr: &[u8]) -> bool {
     let stderr = String::from_utf8_lossy(stderr).to_lowercase();
     let keywords = [

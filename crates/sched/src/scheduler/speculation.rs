@@ -2,7 +2,8 @@
 //! accepts the first result.
 //!
 //! Internally, a speculative copy is a separate lease whose key is the task's key with the
-//! [`COPY_BIT`] bit set. Callers always use the original key.
+//! [`COPY_BIT`] bit set. Callers always use the original key. A `task: u32` is an index into the
+//! scheduler's task table.
 
 use muster_proto::{TaskId, TaskKey};
 
@@ -16,10 +17,11 @@ impl Scheduler {
         if self.blocking_limit(self.tasks.get(task).class).is_some() {
             return None;
         }
-        // Collect the other children that have a free slot into `self.candidates`.
+        // Besides counting the other children with a free slot, this fills `self.candidates`.
         self.count_other_free_children(task, CHILDREN_SEARCHED_MAX);
         let free = self.candidates.iter().map(|child| child.number);
-        // Prefer a worker, which is certain to start the copy. A foreman's report may be outdated.
+        // Prefer a worker, which is certain to start the copy. A foreman may have filled the slot
+        // that it reported as free.
         let child_number =
             free.min_by_key(|child| self.children.get(*child).kind != ChildKind::Worker)?;
         let (key, class) = (self.tasks.get(task).key, self.tasks.get(task).class);
@@ -29,7 +31,7 @@ impl Scheduler {
     /// Leases a copy of a task to a child. The original is either running or uploading its result.
     pub(super) fn lease_copy(&mut self, key: TaskKey, class: u32, child_number: u32) -> Placement {
         if let Some(task) = self.tasks.find(key) {
-            // Stop watching the original for slowness, because a third copy would hardly be faster.
+            // Stop watching the original for slowness, because another copy would hardly be faster.
             self.unwatch(task);
         }
         let state = SchedulingState::Leased {

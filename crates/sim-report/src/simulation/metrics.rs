@@ -1,4 +1,4 @@
-//! The metrics by which runs are compared, read from the JSON of their reports.
+//! The metrics by which simulation runs are compared, read from the JSON of their reports.
 //!
 //! Reports saved by older releases may lack some metrics, which are then shown as unknown. In
 //! reports, "top" means the masters, which are at the top of the hierarchy.
@@ -46,7 +46,8 @@ impl Metric {
     /// Returns the number in a report; a boolean is 1 or 0.
     pub fn value(&self, report: &Value) -> Option<f64> {
         let Some(value) = resolve_pointer(report, &self.pointer) else {
-            // A report lists only the loss causes that occurred, so treat a missing cause as zero.
+            // `losses` counts lost attempts by cause. It lists only the causes that occurred, so
+            // treat a missing cause as zero.
             let is_loss = self.pointer.starts_with("/losses/");
             return (is_loss && report.get("losses").is_some()).then_some(0.0);
         };
@@ -155,7 +156,7 @@ pub fn makespan() -> Metric {
     Metric::new("/makespan_s", "Makespan", Unit::Seconds)
 }
 
-/// The share of core time spent in accepted attempts.
+/// The share of core time spent in attempts whose results were accepted.
 pub fn goodput() -> Metric {
     Metric::new("/goodput", "Goodput", Unit::Share)
 }
@@ -203,7 +204,7 @@ pub fn most_common_bottleneck(runs: &[Value]) -> String {
     most_common.unwrap_or(amounts::UNKNOWN).to_owned()
 }
 
-/// Returns the columns of a sweep's table, ending with one column per loss cause.
+/// Returns the columns of a parameter sweep's table, ending with one column per loss cause.
 pub fn sweep_metrics(reports: &[Value]) -> Vec<Metric> {
     let mut metrics = vec![
         Metric::new("/makespan_s", "makespan", Unit::Seconds),
@@ -378,6 +379,7 @@ mod tests {
         assert_eq!(makespan().differs(&runs(0, better), &base), Some(true));
         // Seeds 3 to 5 form no pairs with `base`, and 5 s is lost in the spread between runs.
         assert_eq!(makespan().differs(&runs(3, better), &base), Some(false));
+        // The seeds match, but the differences (-5, +4 and -1 s) have no common direction.
         assert_eq!(
             makespan().differs(&runs(0, [95.0, 204.0, 299.0]), &base),
             Some(false)

@@ -1,4 +1,5 @@
-//! The report of a chaos test.
+//! The report of a chaos test. For each seed, the test generates a simulated world, injects random
+//! faults, and checks Muster's guarantees.
 
 use std::fmt;
 
@@ -58,7 +59,7 @@ impl ChaosReport {
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct FailedSeed {
     pub seed: u64,
-    /// The name of the profile.
+    /// The `--profile` with which the seed ran.
     #[serde(skip)]
     pub profile: &'static str,
     /// The checker that found the violation.

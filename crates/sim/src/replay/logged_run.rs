@@ -75,6 +75,7 @@ impl LoggedRun {
             }) => self
                 .submit_times_ms
                 .extend(tasks.iter().map(|retry| (retry.1, ms))),
+            // An empty `host` means that the task never ran.
             Ok(Event::TaskEnded(record))
                 if !record.host.is_empty() && record.state != TaskState::Cancelled =>
             {
@@ -86,8 +87,8 @@ impl LoggedRun {
         }
     }
 
-    /// Adds the details that only the journal records. A task that has not run gets the mean run
-    /// time of its category.
+    /// Adds the tasks and details that are in the master's journal but not in its event log. A task
+    /// that has not run gets the mean run time of its category.
     pub fn add_journal(&mut self, run: &JournaledRun) {
         let (category_means, overall_mean) = run.mean_run_times();
         for submit in &run.submits {
@@ -410,8 +411,8 @@ impl LoggedRun {
             ms_from_end_to_submit(predecessor).is_some_and(|ms| ms < REACTION_MS)
         };
         // The log may omit inputs: it lists none for a task that ran in the user's directory, and
-        // only the largest for a task with many files. The task therefore waits for the whole
-        // previous step in two cases:
+        // only the largest for a task with many files. Missing inputs hide predecessors, so the
+        // task waits for the whole previous step in two cases:
         // - It has no known predecessor, and was submitted right after that step ended.
         // - It seems to merge many results: it declares no dependency, at least 3 of its inputs
         //   were written by earlier tasks, and another input has no known writer.

@@ -1,5 +1,5 @@
-//! Injects stale frames: `Assign` frames from before a master's restart, which are delivered again
-//! afterwards.
+//! Injects stale frames: after a master restarts, delivers some of its old `Assign` frames (task
+//! leases) again.
 //!
 //! Each start of a master has a higher epoch, so receivers must reject these frames. The
 //! `IgnoreEpoch` mutant (an injected bug) gives them the current epoch instead.
@@ -42,7 +42,7 @@ impl StaleFrames {
         }
     }
 
-    /// Returns the latest attempt of a task that a parent has leased recently.
+    /// Returns the latest attempt of `task` among the recent frames that `from` has sent.
     pub(super) fn latest_attempt(&self, from: ActorId, task: TaskId) -> Option<AttemptNo> {
         let sent = self
             .by_link
@@ -55,8 +55,8 @@ impl StaleFrames {
     }
 
     /// Stops sending stale frames to a restarted receiver until it has seen an epoch again. Before
-    /// then, the receiver could not tell that a frame is stale. In reality, a new link never
-    /// carries stale frames.
+    /// then, the receiver could not tell that a frame is stale. Real receivers never face this
+    /// case, because a new link carries no stale frames.
     pub(super) fn receiver_started(&mut self, actor: ActorId) {
         for ((_, to), history) in &mut self.by_link {
             if *to == actor {

@@ -42,6 +42,7 @@ pub struct Schedule {
     spare_bytes: Option<u64>,
     /// Total size of each rule's outputs in bytes. Empty unless storage is limited.
     output_bytes: Vec<u64>,
+    /// The rules whose outputs count against `spare_bytes`, until all rules before them have ended.
     started_early: BTreeSet<u32>,
     /// The number of rules in each state.
     counts: [usize; 4],
@@ -129,6 +130,7 @@ impl Schedule {
         self.output_bytes = (0..self.order.len() as u32)
             .map(|rule| outputs(rule).map(|output| size(output.file)).sum())
             .collect();
+        // Find the peak storage by simulating the rules one at a time.
         let (mut uses, mut current_bytes, mut needed) = (uses_of_files(makeflow, graph), 0, 0);
         for rule in &self.order {
             current_bytes += self.output_bytes[*rule as usize];
@@ -186,7 +188,8 @@ impl Schedule {
         self.states[rule as usize] == State::Waiting
     }
 
-    /// Puts a rule back into the waiting state, because a dependency failed before it could run.
+    /// Puts a rule back into the waiting state, without making it ready. Used if the rule could not
+    /// run, for example because a dependency failed.
     pub fn hold(&mut self, rule: u32) {
         self.set_state(rule, State::Waiting);
     }

@@ -1,4 +1,5 @@
-//! The temperature ladder of a replica exchange. Each temperature is called a rung.
+//! The temperature ladder of a replica exchange, in which copies of a simulation run at different
+//! temperatures and neighbours occasionally swap. Each temperature is called a rung.
 
 use std::fmt;
 
@@ -70,5 +71,6 @@ impl fmt::Display for InvalidLadder {
 
 impl std::error::Error for InvalidLadder {}
 
-/// The maximum number of temperatures. Each is a concurrent task, so more is probably a mistake.
+/// The maximum number of temperatures. Each is a concurrent task, so a longer ladder is probably a
+/// mistake.
 pub const RUNGS_MAX: usize = 10_000;

@@ -42,8 +42,8 @@ pub(super) struct Uploads {
     /// The offset at which an upload was last resumed. A change shows that retries make progress.
     pub resumed_at: AtomicU64,
     can_resume: AtomicBool,
-    /// Allows only one offered file at a time. The task that sends an offered file reads every
-    /// range request on the connection, so two such tasks would take each other's requests.
+    /// Allows only one offered file at a time. The sender of an offered file reads every range
+    /// request on the connection, so two senders would take each other's requests.
     offer_lock: tokio::sync::Mutex<()>,
 }
 
@@ -68,21 +68,21 @@ pub(super) async fn send_missing(
         OutgoingFile::from_path(*digest, path)
     })
     .await?;
-    // Copy only large files into a local store. The store appends small files to shared segment
-    // files, which only the master can write.
-    let is_large = |file: &OutgoingFile| file.bytes > SMALL_FILE_BYTES_MAX;
+    // A file of up to `SMALL_FILE_BYTES_MAX` cannot be copied into a local store. The store appends
+    // such files to shared segment files, which only the master can write.
+    let is_copyable = |file: &OutgoingFile| file.bytes > SMALL_FILE_BYTES_MAX;
     if let Some(local_store) = local_store
-        && outgoing.iter().any(is_large)
+        && outgoing.iter().any(is_copyable)
     {
-        let large_files = Vec::from_iter(
+        let copyable_files = Vec::from_iter(
             outgoing
                 .iter()
-                .filter(|file| is_large(file))
+                .filter(|file| is_copyable(file))
                 .map(|file| (file.digest, file.path.clone())),
         );
-        local_store.put(&large_files, sent_bytes).await;
-        let uncopied = BTreeMap::from_iter(find_missing(link, &large_files).await?);
-        outgoing.retain(|file| !is_large(file) || uncopied.contains_key(&file.digest));
+        local_store.put(&copyable_files, sent_bytes).await;
+        let uncopied = BTreeMap::from_iter(find_missing(link, &copyable_files).await?);
+        outgoing.retain(|file| !is_copyable(file) || uncopied.contains_key(&file.digest));
     }
     let mut outgoing = outgoing.into_iter().peekable();
     while let Some(first) = outgoing.next() {
@@ -200,7 +200,7 @@ impl OutgoingFile {
     }
 }
 
-/// Uploads a large file on a transfer thread. Returns `None` if there is no TCP stream.
+/// Uploads a large file over TCP instead of QUIC. Returns `None` if no TCP stream is available.
 async fn send_over_tcp(
     link: &Link,
     file: &OutgoingFile,
@@ -272,7 +272,7 @@ async fn resume_upload(
     let _offer_guard = uploads.offer_lock.lock().await;
     let (_, mut answer) = send_request(link, &BulkRequest::Resume(file.file_ref())).await?;
     // The master replies with the length of its partial file, as 8 bytes. It hashes that file
-    // first, which can be slow, so only the connection's own timeout applies.
+    // first, which can be slow, so wait for as long as the connection stays alive.
     let mut offset = Vec::new();
     while offset.len() < 8 && answer.read_arrived(1, &mut offset).await? == ReadStatus::Data {}
     let offset = u64::from_le_bytes(
@@ -385,13 +385,14 @@ impl<'a> InputReader<'a> {
     async fn read(&mut self, bytes: u64) -> Result<Vec<u8>, ClientError> {
         self.remaining -= bytes;
         let (source, mut hasher) = (Arc::clone(&self.source), std::mem::take(&mut self.hasher));
-        let path_at_end = (self.remaining == 0).then(|| self.file.path.clone());
+        // Check for changes only when reading the last chunk.
+        let path_to_check = (self.remaining == 0).then(|| self.file.path.clone());
         let (expected, stamp) = (self.file.file_ref(), self.stamp);
         let read = blocking(move || {
             let mut chunk = Vec::with_capacity(bytes as usize);
             (&*source).take(bytes).read_to_end(&mut chunk)?;
             hasher.update(&chunk);
-            let is_unchanged = path_at_end.is_none_or(|path| {
+            let is_unchanged = path_to_check.is_none_or(|path| {
                 // Skip the digest check for a resumed upload, where only the master can hash the
                 // whole file.
                 (hasher.count() < expected.bytes

@@ -46,7 +46,8 @@ impl Ensemble {
         !self.row_options.is_empty()
     }
 
-    /// Returns the request of the task at `position`, or `None` if all tasks use the shared settings.
+    /// Returns the request of the task at `position`, or `None` if all tasks use the shared
+    /// settings.
     pub fn request_of(&self, position: u64) -> Option<RowRequest> {
         if !self.has_row_requests() {
             return None;

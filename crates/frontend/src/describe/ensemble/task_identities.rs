@@ -48,7 +48,7 @@ impl TaskIdentities {
             .iter()
             .flat_map(|map| &map.renamed_outputs)
             .map(|(_, path)| path);
-        // Skip the first text, the output directory, if it is unused or Muster generated its name.
+        // Skip the first path, the output directory, if it is unused or Muster generated its name.
         let result_paths = spec
             .result_paths
             .iter()
@@ -88,6 +88,8 @@ impl TaskIdentities {
         let has_files = !(ensemble.inputs.is_empty()
             && ensemble.outputs.is_empty()
             && self.result_paths.is_empty());
+        // `row` holds the task's arguments as the user gave them. In `sandbox_row`, file paths are
+        // replaced by their names in the sandbox: `../data/a.txt` becomes `a.txt`.
         let renamed_row =
             has_files.then(|| name_arguments(&row, ensemble.file_finder.entries()).ok());
         let renamed_row = renamed_row.flatten();

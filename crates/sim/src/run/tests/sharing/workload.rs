@@ -41,7 +41,8 @@ pub(super) struct Workload {
     /// The submits, in chronological order.
     pub submits: Vec<Submit>,
     pub clusters: Vec<Cluster>,
-    /// TOML for extra sites that contribute little, and that the reference scheduler ignores.
+    /// TOML for extra sites that contribute little. The list scheduler, with which the tests
+    /// compare Muster's schedule, ignores them.
     extra_sites_toml: String,
     has_foremen: bool,
     /// Whether batch jobs end after three hours.
@@ -71,7 +72,7 @@ impl Workload {
         let mut at_s = 60;
         let submits = Vec::from_iter((0..3 + rng.below(4)).map(|number| {
             at_s += 1 + rng.below(900);
-            // The first submit fills all workers for hours, so that the order matters.
+            // The first submit fills all workers for hours, so that later submits have to compete.
             Submit::generate(&mut rng, weights.len(), at_s, number == 0)
         }));
         Workload {
@@ -99,6 +100,7 @@ impl Workload {
         workload.has_wall_times = rng.below(2) == 0;
         for submit in &mut workload.submits {
             submit.run_times_s.truncate(400);
+            // Slow CPUs would make the tasks exceed their time limits.
             submit.has_time_limit &= extra_site != SLOW_CPUS;
             submit.output_mb = if extra_site == SLOW_UPLOADS { 500 } else { 0 };
             for run_s in &submit.run_times_s {
