@@ -1,5 +1,6 @@
-//! Tests how a resumed `muster run` decides which tasks to repeat (guarantee U2). Randomized tests
-//! are in `crates/python/tests/test_reruns_model.py`.
+//! Tests how a resumed `muster run` decides which tasks to repeat (guarantee U2 in
+//! `docs/reference/guarantees.md`). Randomized tests are in
+//! `crates/python/tests/test_reruns_model.py`.
 
 use std::fs;
 
@@ -20,6 +21,7 @@ fn u2_resume_refuses_tasks_that_another_command_is_running() {
         fixture.work().join("a.ran").exists()
     });
 
+    // While task `a` runs, another command may run task `b`, but not task `a`.
     let refused = fixture.run(line("a"), SOON);
     fixture.run(line("b"), SOON).ended_with(0);
     fixture.write("go", "");
@@ -47,6 +49,7 @@ fn u2_absolute_paths_and_wildcard_matches_count_as_inputs() {
     for options in ["--in-place", "--output {}.all"] {
         let fixture = Fixture::new();
         let (reference, run_log) = (fixture.work().join("reference"), fixture.path("ledger"));
+        // The task runs `cat /absolute/path/reference a_* > a.all`, and declares no inputs.
         let line = format!(
             "run -q --resume-changed {options} 'echo >> {}; cat {} {{}}_* > {{}}.all' ::: a",
             run_log.display(),
@@ -81,6 +84,7 @@ fn u2_job_log_success_is_kept_only_if_its_outputs_exist() {
         // A job log in GNU parallel's format, in which `touch a` and `touch b` both succeeded.
         "1\tw\t0\t1\t0\t0\t0\t0\ttouch a\n2\tw\t0\t1\t0\t0\t0\t0\ttouch b\n",
     );
+    // Only the output `a` exists, so `touch b` must run again and create an empty `b`.
     fixture.write("a", "kept");
 
     let result = fixture
@@ -109,6 +113,7 @@ fn u2_input_directory_changes_are_detected_ignoring_outputs() {
             .contains("all tasks are done")
     };
     fixture.write("data/deep/a", "1");
+    // The first call runs the task. Its output lands inside `data`, but does not count as a change.
     assert_eq!([is_up_to_date(), is_up_to_date()], [false, true]);
 
     fixture.write("data/deep/a", "2");

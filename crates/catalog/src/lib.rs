@@ -13,7 +13,7 @@
 //! A replica acknowledges an entry to another replica only once the entry is on its own disk. A
 //! client gets an acknowledgement only once a majority has the entry on disk. Reads are
 //! linearizable unless the client asks for a stale read. One round of heartbeats confirms all reads
-//! that arrived in the same tick. Every request has a deadline and gets a response.
+//! that arrived together. Every request has a deadline and gets a response.
 //!
 //! Links, frames and client retries are in `muster-node`. Labels such as "guarantee C4" refer to
 //! `docs/reference/guarantees.md`.
@@ -253,8 +253,9 @@ pub struct CatalogReplica {
     outgoing_snapshots: BTreeMap<NodeId, Time>,
     /// When this replica last heard from the leader or, if it is the leader, from a follower.
     last_contact: Time,
+    /// When Raft's clock next advances by one tick.
     next_tick: Time,
-    /// Bytes of entries passed to the library in this tick.
+    /// Bytes of entries passed to the Raft library since its output was last processed.
     entry_bytes_this_tick: usize,
     /// The last directory revision that was reported to clients that watch for changes.
     notified_revision: Revision,
@@ -365,7 +366,7 @@ impl CatalogReplica {
         self.raft_node.raft.state == StateRole::Leader
     }
 
-    /// Returns the registration of another replica.
+    /// Returns the registered identity and addresses of another replica.
     pub fn member(&self, node: NodeId) -> Option<&Member> {
         membership::member_of(&self.directory, node)
     }
@@ -533,7 +534,8 @@ fn raft_config(id: NodeId, applied: u64) -> RaftConfig {
     }
 }
 
-/// The duration of one Raft tick.
+/// The minimum duration of a Raft tick, the unit of Raft's timeouts. This is not the interval of
+/// `ReplicaInput::Tick`, which also follows every batch of inputs.
 pub const TICK: Span = Span::millis(100);
 /// Ticks between heartbeats.
 const HEARTBEAT_TICKS: usize = 1;

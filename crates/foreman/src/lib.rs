@@ -6,28 +6,28 @@
 //! file cache: an input is fetched once however many tasks need it, and an output is fetched from
 //! its worker before the result is acknowledged.
 //!
-//! ```text
-//!          assigned            inputs here           placed             report
-//! parent ───────────> Staging ─────────────> Ready ─────────> Leased ───────────> Arriving ──> spooled ──> acknowledged
-//!                        │ disk full           ^
-//!                        └───────> Parked ─────┘
-//! ```
+//! The workers' results are kept in the [`Spool`], the foreman's only durable state. Before that, a
+//! task passes through these stages:
 //!
-//! A task that was leased before its predecessors finished (a *lease ahead*) has an extra stage,
-//! `Waiting`, between `Staging` and `Ready`.
+//! 1. `Parked`: waits for disk space, if the disk is full.
+//! 2. `Staging`: its inputs are being fetched.
+//! 3. `Waiting`: waits for its predecessors, if it was leased before they finished.
+//! 4. `Ready`: waits for a worker.
+//! 5. `Leased`: a worker has it.
+//! 6. `Arriving`: it has ended, and its outputs are being fetched.
 //!
-//! Only the [`Spool`] is durable. It holds the results that were acknowledged to workers, and the
-//! *reserves*: tasks that the site may start while their master is unreachable. Leases are kept in
-//! memory. After a crash, each worker sends an *inventory* of the attempts that it still runs, and
-//! the masters lease the other tasks again. A foreman keeps working without a link to its masters.
+//! Leases are kept in memory. After the foreman crashes, each worker sends an *inventory* of the
+//! attempts that it still runs, and the masters lease the other tasks again.
+//!
+//! A foreman keeps working without a link to its masters. For this case the spool also holds
+//! *reserves*: tasks that the site may start while their master is unreachable.
 //!
 //! Foremen may have foremen as parents, to any depth: nothing here depends on whether a parent is a
 //! master.
 //!
 //! [`Foreman`] consists of components that each own their state. It works in *turns*: a batch of
 //! inputs followed by one `Input::Tick`. `routing` passes each input to a component, and `turn`
-//! runs the components' steps in order at the tick. Other functions take the components that they
-//! need as parameters.
+//! runs the components' steps in order at the tick.
 //!
 //! # Where to change what
 //!
@@ -35,8 +35,8 @@
 //! - Which projects the site serves: `links/projects.rs`.
 //! - Reporting waiting tasks, so that a parent can recall them: `attempts/backlog.rs`.
 //! - Which attempt continues when a child reconnects: `attempts/long_runs.rs`.
-//! - Chains that the site runs without the master: `attempts/leases_ahead.rs`.
-//! - Waiting tasks that the site starts without the master: `reserves.rs`.
+//! - Tasks that are leased before their predecessors finish: `attempts/leases_ahead.rs`.
+//! - When the site starts its reserves: `reserves.rs`.
 //! - What is recorded when a task ends: `durable/spool.rs`. `durable/legacy.rs` reads the records
 //!   of earlier releases.
 //! - Outputs in the site's storage: `files/data_writes.rs`.
@@ -96,7 +96,7 @@ pub struct ForemanConfig {
     pub seed: u64,
     /// The maximum size of the cached files that nothing currently needs.
     pub cache_bytes_max: u64,
-    /// The last record that a compaction replaced. Replay starts after it.
+    /// The last journal record that a compaction replaced. Replay starts after it.
     pub compacted: Lsn,
     /// The wall-clock time at which the foreman started.
     pub wall: WallStart,
@@ -112,6 +112,7 @@ pub struct Foreman {
     journal: SpoolJournal,
 
     links: SiteLinks,
+    /// Chooses which process to serve if a master runs twice, for example after a restore.
     master_copies: MasterCopies,
     offers: ChildOffers,
     /// After a restart, tracks the workers that may still run tasks and have not sent an inventory.
@@ -238,8 +239,8 @@ impl Foreman {
         self.journal.spool()
     }
 
-    /// Returns whether the foreman holds no lease, result or needed file. Retained files are
-    /// ignored.
+    /// Returns whether the foreman holds no lease, result or needed file. Files that the site only
+    /// stores on a master's behalf do not count.
     pub fn is_idle(&self) -> bool {
         self.leases.by_task.is_empty()
             && self.leases.arrivals.is_empty()

@@ -5,16 +5,15 @@
 //! commands from [`systems`]. The caller also saves the pool after each change and before each
 //! submission, so that no job is forgotten if the process is killed.
 //!
-//! ```text
-//!            submit                  started             its worker connects
-//! (none) ────────────> Submitting ──────────> Waiting ──────────> Running ──────────> ended
-//!                          │ not there when listed                   │ not listed and not connected
-//!                          └─────────> refused                       └────────> ended
-//! ```
+//! A job starts as `Submitting`. It is `Waiting` once the batch system has queued it, and `Running`
+//! once it has started.
 //!
-//! Replies may be late, wrong or missing. A job is considered ended only if several job lists omit
-//! it and its worker is not connected. If the job reappears, the pool tracks it again. A job is
-//! cancelled only after a list has confirmed that its id was not reused.
+//! The pool follows its jobs through the batch system's *listings*, such as the output of `squeue`.
+//! A listing may be late, wrong or missing, so the pool is cautious:
+//!
+//! - A job that disappears counts as ended only if several listings omit it and its worker is not
+//!   connected. If the job reappears, the pool tracks it again.
+//! - A job is cancelled only after a listing has confirmed that its id was not reused.
 //!
 //! # Where to change what
 //!

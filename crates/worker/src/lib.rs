@@ -1,21 +1,24 @@
 //! The worker's state machine. It accepts task attempts, stages (fetches) their inputs, runs as
-//! many as fit, and keeps each result until its parent has acknowledged it.
+//! many as fit, and keeps each result until its parent has acknowledged it. The parent is a foreman
+//! or a master; the worker does not distinguish them.
 //!
 //! ```text
-//!          assigned            inputs here             resources free          ended
-//! parent ───────────> Staging ─────────────> Waiting ─────────────────> Running ─────> reported ──> acknowledged
-//!                        │ disk full            ^
-//!                        └───────> Parked ──────┘
+//! assigned ──> Staging ─────────> Waiting ───────────> Running ──> reported ──> acknowledged
+//!               │   ^  inputs here        resources free
+//!     disk full v   │ space freed
+//!               Parked
 //! ```
 //!
-//! The parent is a foreman or a master; the worker does not distinguish them. Attempts that cannot
-//! run yet are staged, so that their inputs arrive while others run. A worker keeps no journal: if
-//! it dies, its attempts are lost and leased again. A lost link costs no work, because the worker
-//! continues and reports later.
+//! Staging starts before resources are free, so that inputs arrive while other attempts run. A
+//! worker keeps no journal: if it dies, its tasks are leased again. A lost link costs no work,
+//! because the worker continues and reports later.
 //!
-//! The driver's task runner handles processes, sandboxes and files. It carries out
-//! [`RunnerCommand`]s and answers with [`RunnerEvent`]s. An attempt that has been handed to the
-//! runner is called a *run*.
+//! The state machine does no IO. Its driver has a task runner for processes, sandboxes and files,
+//! which carries out [`RunnerCommand`]s and answers with [`RunnerEvent`]s. An attempt that has been
+//! handed to the runner is called a *run*.
+//!
+//! A run occupies a *slot*, a share of the worker's resources. Short runs may be *queued* in a busy
+//! slot, where the runner starts them one after another without a further command.
 //!
 //! # Where to change what
 //!
@@ -109,19 +112,19 @@ pub struct Worker {
     waiting: BTreeSet<StartPosition>,
     slots: SlotQueues,
     devices: Devices,
-    /// The inputs of queued runs whose attempts were dropped. They stay pinned, because such a run
-    /// may still start before it is killed.
+    /// The inputs of queued runs that the worker has abandoned. The inputs stay pinned in the
+    /// cache, because the runner may start such a run before it gets the command to kill it.
     abandoned_inputs: BTreeMap<RunId, Vec<FileRef>>,
-    /// Dropped attempts that are being killed, and that run in the user's directory instead of a
-    /// sandbox. They are remembered because the parent must still learn if two attempts used that
-    /// directory at the same time.
+    /// Abandoned attempts that are being killed and that run in place: in the user's directory
+    /// instead of a sandbox. They are remembered because the parent must still learn if two
+    /// attempts used that directory at the same time.
     abandoned_in_place: BTreeMap<RunId, AttemptId>,
     /// Results that the parent has not acknowledged.
     results: BTreeMap<AttemptId, Arc<RunResult>>,
     cache: Cache,
-    /// The parked attempts, which wait for disk space, and the limit on requested input bytes.
+    /// Admits attempts to staging while their inputs fit on the disk, and parks the others.
     admission: Admission<StartPosition>,
-    /// The first attempt that waits for disk space, and when to give it back to the parent.
+    /// The first parked attempt, and when to give it back to the parent.
     parked_until: Option<(TaskKey, Time)>,
     /// The number of consecutive runs that found the disk full while running alone.
     full_disk_retries: u32,
@@ -152,7 +155,7 @@ pub struct Worker {
     activity: Option<Box<activity::ActivityReports>>,
     /// Delays messages to the parent while the worker is busy, so that they are sent in batches.
     linger: Linger,
-    /// Whether a queued report must be sent without delay, because other tasks depend on its
+    /// Whether a report in `outbox` must be sent without delay, because other tasks depend on its
     /// result.
     has_urgent_report: bool,
     /// Whether there is pending work for the next tick.
@@ -226,8 +229,8 @@ impl Worker {
         self
     }
 
-    /// Sets a hash of the worker's Unix user and search paths. The worker sends it to its parent
-    /// along with its resources.
+    /// Sets a hash of the worker's Unix user and search paths, such as `PATH`. The hash tells the
+    /// parent whether two workers on one host may find different programs.
     #[must_use]
     pub fn with_search_paths(mut self, hash: u64) -> Self {
         self.search_paths_hash = hash;
@@ -429,6 +432,7 @@ impl Worker {
 
     /// Sends the worker's resources to the parent. A draining worker offers none.
     fn send_offer(&self, link: LinkId, out: &mut Vec<Effect>) {
+        // Foremen send offers too, so an entry has a number of workers. Here it is always 1.
         let shapes = if self.is_draining {
             Vec::new()
         } else {
@@ -437,7 +441,6 @@ impl Worker {
         let host = self.config.host.clone();
         let processor_level = processor_level(&self.config.features);
         // An offer lists workers with features, and workers with counted resources, separately.
-        // Each `1` in this function is the number of workers.
         let featured = FeaturedWorker {
             features: self.config.features.clone(),
             shape: self.config.shape,

@@ -1,5 +1,9 @@
 //! Tests that two masters that share a foreman are isolated from each other, and that foremen can
-//! be nested. `first(n)` is the first attempt at task `n`.
+//! be nested.
+//!
+//! `first(n)` is the first attempt at task `n`. Each master numbers its own tasks, so both can have
+//! a `first(1)`. The arguments of `assign` are the link, the master's id (`MASTER` or `OTHER`), its
+//! epoch, the attempts, and the numbers of their input files. `finish` always refers to `MASTER`.
 
 use muster_proto::machine::{FetchResult, Relation};
 use muster_proto::outcome::{AttemptEnd, Loss};
@@ -27,6 +31,7 @@ fn each_master_learns_of_its_own_tasks_only() {
     harness.finish(worker, first(1), &[]);
     assert_eq!(summarize(&harness.take_frames(master_a)).ran, [first(1)]);
     assert_eq!(summarize(&harness.take_frames(master_b)).ran, []);
+    // After reconnecting, m1 is told only of its result, and m2 only of its running attempt.
     for (link, name) in [(master_a, "m1"), (master_b, "m2")] {
         harness.disconnect(link);
         let link = harness.connect_parent(name);
@@ -69,6 +74,7 @@ fn a_master_cannot_change_the_tasks_of_another() {
     harness.assign(master_a, MASTER, 1, &[first(1), first(2)], &[]);
     harness.finish(worker, first(1), &[]);
     harness.take_frames(worker);
+    // Master B sends messages with master A's id.
     harness.acknowledge(master_b, MASTER, &[first(1)]);
     harness.cancel(master_b, MASTER, &[first(1), first(2)]);
     assert_eq!(
@@ -94,6 +100,7 @@ fn a_master_reads_the_live_output_of_its_own_tasks_only() {
     for link in [master_a, master_b, worker] {
         harness.take_frames(link);
     }
+    // `ask` is the request id, which the reply repeats.
     let read_request = |ask, master| ReadOutput {
         ask,
         master,
@@ -102,6 +109,7 @@ fn a_master_reads_the_live_output_of_its_own_tasks_only() {
         from: 0,
     };
     let read_reply = |ask, seen| [Frame::from(ReadOutputReply { ask, seen })];
+    // Master B cannot read the output, whichever master it names.
     for master in [Some(MASTER), Some(OTHER), None] {
         harness.receive(master_b, read_request(7, master));
         assert_eq!(
@@ -130,6 +138,7 @@ fn a_master_reads_the_live_output_of_its_own_tasks_only() {
     assert_eq!(harness.take_frames(master_a), read_reply(7, seen));
     assert_eq!(harness.take_frames(master_b), []);
 
+    // A request is answered even if the worker disconnects before it replies.
     harness.receive(master_a, read_request(8, Some(MASTER)));
     harness.disconnect(worker);
     assert_eq!(
@@ -162,6 +171,7 @@ fn a_child_foreman_cannot_assign_tasks() {
         },
     );
     harness.cancel(child, MASTER, &[first(1)]);
+    // The assignment and the cancellation each close the link. The acknowledgement is just ignored.
     assert_eq!(
         harness.closed,
         [(child, CloseCode::WrongRole), (child, CloseCode::WrongRole)]
@@ -221,6 +231,7 @@ fn reports_about_the_lease_of_another_child_change_nothing() {
     harness.take_frames(worker);
     harness.take_frames(master);
     let other_worker = harness.add_worker("w2", 1);
+    // w2 claims to have started and lost the attempt that w1 holds.
     let started = Started {
         master: MASTER,
         attempts: vec![first(1)],

@@ -17,8 +17,9 @@ use crate::attempts::results::ReportedRun;
 /// The refused attempts of each unfinished task, each with the link on which its cancellation was
 /// sent.
 ///
-/// A foreman may list an attempt as running before it reads the cancellation. The master must not
-/// lease that attempt again, because the foreman will never report its end.
+/// A foreman may list an attempt as running while the cancellation is still on its way. If the
+/// master restored the lease, it would wait forever: the foreman then cancels the attempt and never
+/// reports its end.
 #[derive(Debug, Default)]
 pub(crate) struct RefusedAttempts(BTreeMap<TaskId, BTreeSet<(LinkId, AttemptNo)>>);
 
@@ -59,9 +60,8 @@ pub(crate) fn should_replace_lease(
     is_preferred && reported.run_time > Span::ZERO && !leases.stopping.contains(task)
 }
 
-/// Returns whether `run`, the result of an attempt that has lost its lease, brings a better
-/// checkpoint. The checkpoint must cover more run time than the task's current attempt or stored
-/// checkpoint.
+/// Returns whether `run` has a later checkpoint: one that covers more run time than the task's
+/// current attempt or stored checkpoint. `run` is the result of an attempt that has lost its lease.
 pub(crate) fn has_later_checkpoint(
     now: Time,
     state: &DurableState,

@@ -11,8 +11,8 @@
 //! If the file is lost, A runs again. B runs again only if the recomputed file has different
 //! contents.
 //!
-//! The lineage also remembers each file's first *reader*, to detect that tasks have used two
-//! different versions of the file.
+//! The lineage also remembers each file's first *reader*: the first task that used it as an input.
+//! If the recomputed file differs, that task has seen other contents than later tasks will.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -32,7 +32,7 @@ pub struct Lineage {
     makers: BTreeMap<TaskId, Maker>,
     /// The source of each output: a task that produced the file without depending on it.
     sources: BTreeMap<Digest, TaskId>,
-    /// Pairs of a file and a task that has the file both as an input and as an output.
+    /// The entries of tasks that pass a file on.
     passed_on: BTreeSet<(Digest, TaskId)>,
     /// The outputs that each recomputation task is expected to produce.
     recomputing: BTreeMap<TaskId, Vec<Digest>>,
@@ -90,7 +90,7 @@ impl Lineage {
         self.makers.keys().next().copied()
     }
 
-    /// Returns the task that produced `digest`.
+    /// Returns the maker that is the source of `digest`.
     pub fn maker(&self, digest: Digest) -> Option<(TaskId, &Maker)> {
         let task = *self.sources.get(&digest)?;
         Some((task, self.makers.get(&task)?))
@@ -173,6 +173,7 @@ impl Lineage {
             ran: run_result, ..
         } = &outcome.kind
         else {
+            // The task was cancelled or given up, so it has produced nothing.
             for digest in to_recompute.iter().flatten() {
                 self.being_recomputed.remove(digest);
                 if self.freed_but_needed.contains(digest) || !self.sources.contains_key(digest) {
@@ -192,9 +193,8 @@ impl Lineage {
             }
         }
         // A rerun replaces only the site outputs. Suppose that the original task left `data` at its
-        // site and sent `summary` to the master, as it also does with symbolic links and empty
-        // directories. After a rerun, the old `summary` may not match the new `data`. To report
-        // this, count the original task as a reader of the lost `data`.
+        // site and sent `summary` to the master. After a rerun, the old `summary` may not match the
+        // new `data`. To report this, count the original task as a reader of the lost `data`.
         let is_sent_to_master = |output: &ReturnedFile| output.is_archive() || output.is_for_user();
         let original = body
             .progress
@@ -223,6 +223,7 @@ impl Lineage {
         let mut changed = Recomputed::default();
         for digest in to_recompute? {
             self.being_recomputed.remove(&digest);
+            // If the rerun had reproduced the file, `add_maker` would have made it the source.
             if self.sources.get(&digest) != Some(&outcome.task) {
                 changed.reader = changed.reader.or(self.first_readers.get(&digest).copied());
                 // Report the old contents as lost only after a successful rerun. After a failed
@@ -292,7 +293,7 @@ impl Lineage {
         self.freed_but_needed.remove(&digest);
     }
 
-    /// Notes that no site keeps an output any more.
+    /// Marks an output as freed, which means that no site keeps it any more.
     ///
     /// The output's lineage is still kept in two cases: another output derives from it, or it is
     /// being recomputed. A recomputation may need the makers of the inputs.
@@ -355,7 +356,8 @@ impl Lineage {
         }
     }
 
-    /// Removes outputs from their makers, and then the outputs that only those makers needed.
+    /// Removes entries, and any maker that is left without outputs. This cascades to the entries of
+    /// freed inputs that no other maker needs.
     fn remove_entries(&mut self, mut entries: Vec<(Digest, TaskId)>) {
         while let Some((digest, task)) = entries.pop() {
             if self.passed_on.remove(&(digest, task)) {
@@ -446,7 +448,7 @@ impl Lineage {
         self.insert_maker(task, maker);
     }
 
-    /// Notes that no site keeps an output of a restored maker.
+    /// Marks one output of a restored maker as freed.
     pub(crate) fn restore_freed(&mut self, digest: Digest) {
         self.freed_but_needed
             .extend(self.sources.contains_key(&digest).then_some(digest));

@@ -110,6 +110,8 @@ impl ExecArgs {
         let runtime = runtime()?;
         let code = runtime.block_on(async {
             let streams = if self.is_remote() {
+                // The marker is a directory that the worker can read, so standard input is saved
+                // there.
                 let shared_marker = in_place.as_ref().map(|place| place.marker.clone());
                 StreamPaths::spool(scratch.path(), shared_marker)?
             } else {
@@ -254,7 +256,6 @@ async fn run_task(
         }
     }
     printer.summarize(&run.report(), false);
-    // `run.taken` holds the task if another client has collected its result.
     Ok(match (final_outcome, run.collected_elsewhere.pop_first()) {
         (_, Some((task, _))) => return Err(ClientError::ResultTaken { task }.into()),
         (None, None) => OWN_FAILURE,

@@ -52,7 +52,7 @@ impl CatalogSession {
         sender
     }
 
-    /// Keeps the catalog's replica addresses in `address_book` up to date.
+    /// Keeps `address_book` up to date with the catalog's members, which are its replicas.
     pub(super) fn follow_members(&mut self, client: &CatalogClient, address_book: AddressBook) {
         let mut members = client.follow_members();
         // Process the current value too, because the client may have fetched the members already.
@@ -192,7 +192,7 @@ struct ParentSearch {
 }
 
 impl ParentSearch {
-    /// Keeps the chosen parent for as long as it is connected or registered, and then chooses
+    /// Keeps the chosen parent until it is no longer available (see `is_available`), then chooses
     /// another. An idle worker switches from a master to a foreman at its site.
     async fn run(mut self, selected_parents: watch::Sender<Vec<Parent>>) {
         loop {
@@ -421,8 +421,8 @@ pub(super) async fn open(
     local: Option<SocketAddr>,
 ) -> (CatalogClient, OwnAddresses) {
     let client = CatalogClient::new(discovery.catalog.clone(), Arc::clone(credentials));
-    // A daemon asks its parents for certificates and for the list of trusted keys. Replicas forward
-    // these too, so list them as parents for that purpose.
+    // A daemon asks its parents for certificates and for the list of trusted keys. The catalog's
+    // replicas can supply both too, so the credentials treat them as parents.
     for address in resolve(&discovery.catalog).await {
         credentials.add_parent(address);
     }
@@ -431,11 +431,12 @@ pub(super) async fn open(
     (client, own_addresses)
 }
 
-/// Records in `address_book` which sites should have a link to the master, so that a missing link can be
-/// reported.
+/// Records in `address_book` which sites should have a link to this master, so that a missing link
+/// can be reported.
 ///
-/// A site is expected if its foreman is registered but serves no project, in two consecutive
-/// checks. If this master is behind NAT, sites that already serve other projects are expected too.
+/// A site is expected if its foreman is registered but serves no project at all. If this master is
+/// behind NAT, where sites may be unable to reach it, every registered site is expected. A site
+/// must qualify in two consecutive checks, which gives it time to connect.
 async fn track_expected_sites(
     foremen: watch::Receiver<KnownItems>,
     own_addresses: OwnAddresses,

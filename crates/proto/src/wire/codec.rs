@@ -1,12 +1,11 @@
 //! Encodes and decodes frames, converting them for older peers where necessary.
 //!
-//! The wire version is negotiated once per link. The schema number in each header identifies that
-//! payload's format.
+//! A frame is a header and a payload. Two numbers describe its format: the wire *version* is
+//! negotiated once per link, and the *schema* in the header identifies the format of this payload.
 //!
-//! Since version 9, a payload can end with tagged fields, which are named and optional (see
-//! `crate::tagged`). Such payloads have schema 9, so `TAGGED` serves as both a version and a
-//! schema. Some kinds of frame always have tagged fields. The others get them in a `Trailer`, which
-//! is appended only when needed.
+//! Since version 9, a payload can end with *tagged fields*, which are named and optional (see
+//! `crate::tagged`). Some kinds of frame always have them. The other kinds get them in a `Trailer`,
+//! which is appended only when needed, and only from version 10 on.
 
 use crate::limits::{FRAME_BYTES_MAX, TASK_FRAME_BYTES_MAX};
 use crate::reason::Kinds;
@@ -82,7 +81,7 @@ impl Header {
             return Err(WireError::Long { bytes: length });
         }
         match FrameKind::of(kind) {
-            Some(kind) if schema == TAGGED || legacy::frames::has_schema(kind, schema) => {
+            Some(kind) if schema == TAGGED_SCHEMA || legacy::frames::has_schema(kind, schema) => {
                 Ok(Header {
                     bytes: length,
                     kind,
@@ -120,7 +119,7 @@ impl Frame {
     pub fn encode_for(&self, version: u16, buffer: &mut Vec<u8>) {
         let start = buffer.len();
         buffer.extend_from_slice(&[0; HEADER_BYTES]);
-        let (kind, schema) = if version < TAGGED {
+        let (kind, schema) = if version < FIRST_TAGGED_VERSION {
             legacy::frames::encode(self, version, buffer)
         } else {
             self.encode_tagged(version, buffer)
@@ -138,7 +137,7 @@ impl Frame {
 
     /// Appends the payload for a peer that reads tagged fields. Returns its kind and schema.
     fn encode_tagged(&self, version: u16, buffer: &mut Vec<u8>) -> (FrameKind, u16) {
-        let downgraded = if version == TAGGED {
+        let downgraded = if version == FIRST_TAGGED_VERSION {
             legacy::v9::earlier_frame(self).or_else(|| legacy::sentences::earlier_frame(self))
         } else if version <= legacy::ELEVENTH_VERSION {
             legacy::v11::earlier_frame(self)
@@ -148,17 +147,17 @@ impl Frame {
         let outgoing = downgraded.as_ref().unwrap_or(self);
         outgoing.encode_payload(buffer);
         if self.kind().has_tagged_fields() {
-            return (self.kind(), TAGGED);
+            return (self.kind(), TAGGED_SCHEMA);
         }
         // The trailer belongs to the original kind, so omit it if the downgrade changed the kind.
         if outgoing.kind() != self.kind() {
             return (outgoing.kind(), legacy::frames::plain_schema(outgoing));
         }
         // Only peers after version 9 get a trailer.
-        match Trailer::of(self).filter(|_| version > TAGGED) {
+        match Trailer::of(self).filter(|_| version > FIRST_TAGGED_VERSION) {
             Some(trailer) => {
                 tagged::append(&trailer, buffer);
-                (self.kind(), TAGGED)
+                (self.kind(), TAGGED_SCHEMA)
             }
             None => (self.kind(), legacy::frames::plain_schema(self)),
         }
@@ -180,7 +179,7 @@ impl Frame {
         let kind = header.kind as u16;
         let decoded = if payload.len() != header.bytes as usize {
             Err(DecodeError::Malformed)
-        } else if header.schema == TAGGED {
+        } else if header.schema == TAGGED_SCHEMA {
             decode_tagged(header.kind, payload)
         } else {
             legacy::frames::decode(version, header, payload)
@@ -288,6 +287,7 @@ impl Trailer {
     }
 }
 
-/// The schema number of payloads that end with tagged fields. It is also the first wire version
-/// that supports them.
-const TAGGED: u16 = 9;
+/// The schema number of payloads that end with tagged fields.
+const TAGGED_SCHEMA: u16 = 9;
+/// The first wire version that supports tagged fields.
+const FIRST_TAGGED_VERSION: u16 = 9;

@@ -1,7 +1,8 @@
 //! Simulated content stores: their capacity, and which files survive a power cut.
 //!
-//! Muster promises to make progress on any disk that can hold the files of one task (guarantee
-//! X11). To test this, a size-limited disk grows just enough to fit the largest task seen so far.
+//! Muster promises to make progress on any disk that can hold the files of one task (X11 in
+//! `docs/reference/guarantees.md`). The simulator tests the tightest case: if a task is too large
+//! for the configured disk, the disk grows just enough to fit that task.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -62,8 +63,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    /// Applies a crash to a store. Three in four crashes are power cuts, which lose the unsynced
-    /// files.
+    /// Decides whether an actor's crash was a power cut, as three in four are. If so, the store
+    /// loses its unsynced files.
     pub(super) fn cut_power(&mut self, actor: ActorId) {
         if !self.config.has_power_cuts {
             return;

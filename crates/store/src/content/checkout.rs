@@ -1,8 +1,10 @@
 //! Places stored files (*objects*) in a task's sandbox, by copying or hard-linking them.
 //!
-//! A file is verified by hashing, unless it is known to be unchanged since the last verification.
-//! Two things can show this: a *seal*, which is a mark that any write invalidates, and a *stamp*,
-//! which is a snapshot of the file's metadata.
+//! An object must match its digest before a task gets it. Hashing is slow, so it is skipped if
+//! either of these shows that the file is unchanged since it was last hashed:
+//!
+//! - The file's *seal*: a special modification time, set after hashing, that any write replaces.
+//! - The file's *stamp*: its metadata, which this process remembers after hashing.
 
 use crate::publish::close;
 use crate::sparse::SparseWriter;
@@ -87,8 +89,9 @@ impl ContentStore {
     /// Hard-links a stored file to `target` for exclusive use. Returns `None` if another process is
     /// using the file, or if locking or linking is impossible.
     ///
-    /// This is for tasks that can write regardless of permissions. Before dropping the link, the
-    /// caller must remove `target`, and call [`verify`](Self::verify) if the file was touched.
+    /// This is for tasks that can write regardless of permissions, and so could damage a file that
+    /// other tasks are reading. Before dropping the link, the caller must remove `target`, and call
+    /// [`verify`](Self::verify) if the file was touched.
     ///
     /// # Errors
     /// See [`checkout`](Self::checkout).
@@ -131,7 +134,8 @@ impl ContentStore {
 
     /// Places a stored file at `target`, which must not exist.
     ///
-    /// Programs are linked to an executable variant of the object, which is created and verified once per store.
+    /// Hard links share their permissions, so a program is linked to a separate, executable copy of
+    /// the object. That copy is created and verified once per store.
     ///
     /// # Errors
     /// - [`ContentError::Absent`] if the object is missing.
@@ -215,7 +219,7 @@ impl ContentStore {
         self.verified.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Creates the executable variant of an object.
+    /// Creates the executable copy of an object.
     fn create_program(&self, digest: Digest) -> Result<(), ContentError> {
         self.copy_source(
             &mut self.open_source(digest)?,
@@ -232,9 +236,9 @@ impl ContentStore {
             if !source.is_sealed(digest) {
                 return copy_verified(&mut source, file, digest);
             }
-            // The file is sealed, so let the kernel copy it without hashing. Afterwards check the
-            // seal rather than the stamp, because another process may have resealed the file
-            // meanwhile.
+            // The file is sealed, so the kernel copies it without hashing. Then check that nothing
+            // wrote to it during the copy. Comparing stamps would give false alarms, because the
+            // stamp also changes when another process renews the seal.
             parallel_hash::copy(&source.file, file, source.stamp.size)?;
             source.stamp = Stamp::of(&source.file.metadata()?);
             if source.is_sealed(digest) {
@@ -327,8 +331,8 @@ fn copy_verified(
     }
 }
 
-/// Returns whether hard links are impossible: another file system, too many links, or a kernel or file system that
-/// forbids them.
+/// Returns whether hard links are impossible: another file system, too many links, or a kernel or
+/// file system that forbids them.
 pub fn cannot_link(error: &io::Error) -> bool {
     let errno = rustix::io::Errno::from_io_error(error);
     use rustix::io::Errno;

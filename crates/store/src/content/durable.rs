@@ -6,6 +6,8 @@
 //!
 //! A file that no record refers to yet may be unsynced, so a power cut can damage it. After a
 //! restart such a file is *distrusted*: the store verifies it before reporting it as present.
+//!
+//! Small files may be packed into shared *segment* files. `locate` returns `Some` only for them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -49,8 +51,8 @@ impl ContentStore {
             .try_for_each(|segments| segments.make_durable(digests))?)
     }
 
-    /// Returns the files among `digests` that may not be durable yet. Excludes small files that are
-    /// packed into shared segment files, which are synced separately.
+    /// Returns the files among `digests` that may not be durable yet. Excludes files in segments,
+    /// which are synced separately.
     fn find_unsynced(
         &self,
         digests: &BTreeSet<Digest>,
@@ -132,8 +134,7 @@ impl ContentStore {
     }
 
     /// Returns whether the store has an intact copy of the file, so that it need not be transferred
-    /// again.
-    /// A distrusted file or a small file in a segment is read and verified first.
+    /// again. A distrusted file or a small file in a segment is read and verified first.
     pub fn has_intact(&self, digest: Digest) -> bool {
         let is_distrusted = self.sync_state().distrusted.remove(&digest);
         if is_distrusted || self.locate(digest).is_some() {
@@ -193,8 +194,8 @@ impl ContentStore {
 /// The cache of synced files is cleared when it exceeds this size.
 const SYNCED_MAX: usize = 16_384;
 
-/// Files above this size are synced when they are written, because that takes longer than syncing a
-/// batch of journal records.
+/// Files above this size are synced when they are written, because syncing them along with a batch
+/// of journal records would delay the batch.
 const LARGE_BYTES: u64 = 1 << 20;
 
 #[cfg(test)]

@@ -1,4 +1,8 @@
 //! Opens outgoing QUIC connections over UDP, falling back to a TCP tunnel if UDP gets no answer.
+//!
+//! UDP gets a head start, and then the two race. The TCP tunnel carries the QUIC packets inside a
+//! TLS stream. An address behind an SSH port forward (`route::is_tunnelled`) is dialled only by
+//! TCP.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -61,9 +65,9 @@ pub enum DialError {
 
 /// Dials `address` for a connection of `kind` with a peer that has one of the roles `expected_roles`.
 ///
-/// Each link has its own socket, so that each is driven by its own task.
+/// Each link has its own socket, so that each is driven by its own tokio task.
 ///
-/// A TLS 1.3 client finishes its handshake before the server has verified it. If the parent rejects
+/// A TLS 1.3 client finishes its handshake before the server has verified it. If the server rejects
 /// this process, the link therefore fails on first use with [`CloseReason::Refused`] or
 /// [`CloseReason::Closed`]. Callers should reset their back-off only after the first answer.
 ///
@@ -158,6 +162,7 @@ pub(crate) async fn dial_within(
     dialled
 }
 
+/// Races UDP against TCP, and records which of them answered for the next dial to `address`.
 pub(super) async fn dial_once(
     address: SocketAddr,
     credentials: &Credentials,

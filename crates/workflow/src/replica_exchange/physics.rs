@@ -1,5 +1,8 @@
-//! Checks that the results of a replica exchange are physically plausible. The checks apply to any
-//! simulated system. A rung is an index into the list of temperatures.
+//! Checks that the results of a replica exchange are physically plausible.
+//!
+//! Replica exchange simulates copies of a system on a ladder of rising temperatures, and swaps the
+//! copies on neighbouring *rungs* of the ladder. Whatever the system, the mean energy should rise
+//! with the temperature, and some but not all swaps should be accepted.
 
 use super::{Statistics, SwapStats};
 
@@ -14,6 +17,7 @@ pub fn faults(temperatures: &[f64], energies: &[Statistics], pairs: &[SwapStats]
         return faults;
     }
     for (cold, hot) in (0..pairs.len()).map(|rung| (rung, rung + 1)) {
+        // Noise can hide the small rise between neighbours, so the minimum rise is negative.
         faults.extend(check_energy_rise(
             temperatures,
             energies,
@@ -23,6 +27,7 @@ pub fn faults(temperatures: &[f64], energies: &[Statistics], pairs: &[SwapStats]
         ));
         faults.extend(check_swap_rate(temperatures, &pairs[cold], cold));
     }
+    // From the coldest to the hottest rung, the rise must be clear.
     faults.extend(check_energy_rise(
         temperatures,
         energies,

@@ -29,7 +29,8 @@ impl Ensemble {
     }
 
     /// Adds the output directory `dir` to the tasks' settings, so that the master stores it. `dir`
-    /// is relative to the working directory `base`. `signer` authenticates the path.
+    /// is relative to the working directory `base`. `signer` signs the path, so that a later
+    /// command can trust it when reading it back from the master.
     pub fn store_output_dir(&mut self, dir: &PlaceholderText, base: PathBuf, signer: Signer) {
         if dir.has_placeholders() {
             self.per_task_output_dirs = Some((dir.clone(), base, signer));
@@ -98,7 +99,7 @@ impl TaskDigests<'_> {
         let mut bytes = Vec::new();
         tagged::append(&(Vec::from_iter(variables), directory, files), &mut bytes);
         // Hash all other fields, including fields added later. The concurrency and rate limits are
-        // left out because they do not affect results.
+        // left out because they do not affect results. The command is hashed per task, in `digest`.
         let options = Template {
             running_max: None,
             start_interval: None,
@@ -147,8 +148,9 @@ impl TaskDigests<'_> {
 
 /// Returns the names and digests of inputs.
 ///
-/// An output directory that exists locally is sent as an empty archive. These archives are skipped,
-/// so that a task's digest does not change when another task creates the directory.
+/// If a declared output directory already exists locally, the task gets it as an extra input: an
+/// empty archive. These inputs are skipped, because a task's digest would otherwise change as soon
+/// as another task creates the directory.
 fn input_digests<'a>(
     inputs: impl Iterator<Item = &'a InputFile>,
     outputs: &[&[OutputFile]],

@@ -56,7 +56,7 @@ impl Ensemble {
     }
 
     /// Returns the inputs and output names of all tasks, or `None` if there are more than
-    /// `count_max` or the tasks run with `--in-place`.
+    /// `count_max` tasks or files. Also returns `None` with `--in-place`, which transfers no files.
     pub fn declared_files(&self, count_max: usize) -> Option<SentFiles> {
         if self.in_place().is_some() || self.task_count() > count_max as u64 {
             return None;
@@ -132,7 +132,7 @@ impl Ensemble {
     }
 
     /// Warms the kernel's cache by looking up the first tasks' arguments in parallel. The
-    /// sequential checks before a submit then do not wait for a file server.
+    /// sequential checks before a submit then do not wait for a network file system.
     pub(super) fn prefetch_arguments(&self) {
         let arguments = Vec::from_iter(
             self.first_rows()
@@ -155,7 +155,8 @@ impl Ensemble {
         self.file_finder.shared_files(command, &declarations)
     }
 
-    /// Returns the files that the command names through placeholders, for one row.
+    /// Returns the files that the command names through placeholders, for one row. `sandbox_row` is
+    /// `row` with each local path replaced by the file's path in the task's directory.
     pub(super) fn find_row_files(&self, row: &Row, sandbox_row: &Row) -> Vec<NamedFile> {
         let declarations = Declarations {
             outputs: &|| self.declared_outputs(),
@@ -206,6 +207,7 @@ impl Ensemble {
             .collect()
     }
 
+    /// Returns the names and sources of the inputs. Covers at most `CHECKED_ROWS_MAX` tasks.
     fn inputs_of_all_tasks(&self) -> SentFiles {
         let mut rows = self.first_rows();
         let batches = std::iter::repeat_with(|| Vec::from_iter(rows.by_ref().take(BATCH_MAX)))
@@ -301,6 +303,6 @@ impl TaskFacts for EnsembleTask<'_> {
 /// How many rows are searched for related files: the first rows and the last row.
 const SAMPLED_ROWS: u64 = 8;
 
-/// Maximum number of prefetched arguments. With more, the first results would expire from the cache
-/// before they are used.
+/// Maximum number of prefetched arguments. With a higher limit, the first lookups would expire from
+/// the cache before they are used.
 const PREFETCHED_ARGUMENTS_MAX: usize = 20_000;

@@ -89,6 +89,7 @@ pub fn revoke(args: &RevokeArgs) -> Result<ExitCode, CommandError> {
         .filter_map(|member| person_of(&member.peer))
         .collect();
     runtime()?.block_on(async {
+        // Send the revocation to the daemons. This also finds the masters that may have tasks.
         let distribution = KeyDistribution::run(&authority, &args.master.location()).await?;
         let mut exit_code = exit_code;
         for host in distribution
@@ -122,6 +123,8 @@ pub fn revoke(args: &RevokeArgs) -> Result<ExitCode, CommandError> {
     })
 }
 
+/// Cancels the unfinished tasks of `people` in one project, if the user confirms or has passed
+/// `--cancel-tasks`.
 async fn offer_to_cancel(
     project: &str,
     address: SocketAddr,
@@ -167,6 +170,7 @@ async fn open_tasks_of(client: &Client, people: &[&str]) -> Result<Vec<TaskRange
         .into_iter()
         .collect();
     let states = client.task_states(&all).await?;
+    // Skip the tasks of the user who runs this command (`is_own`).
     let open = states
         .iter()
         .filter(|entry| entry.state == muster_proto::wire::KnownState::Open && !entry.is_own);
