@@ -298,11 +298,12 @@ impl CatalogReplica {
 
     /// Arranges the reply to the client that requested a now completed change.
     ///
-    /// The reply waits until one more entry, a dummy `CheckHash`, is committed. This is because a
-    /// follower learns that the change is committed only from a later message. If it restarted
-    /// before that, it would still need the votes of the old replicas, which the operator may
-    /// delete right after the reply. The message with the dummy entry carries the new commit index,
-    /// so once the dummy is committed, a majority has stored that index.
+    /// The operator may delete the old replicas right after the reply. But a follower that has not
+    /// yet recorded the change as committed would still need their votes after a restart.
+    ///
+    /// The reply therefore waits until one more entry, a dummy `CheckHash`, is committed. The
+    /// message that replicates the dummy also carries the new commit index, so by then a majority
+    /// has recorded the change as committed.
     fn answer_change(
         &mut self,
         entry: &MembershipEntry,

@@ -1,10 +1,8 @@
-//! Places the inputs of a run (one execution of a task) in the sandbox. Large inputs may be hard
-//! links into the content store, so this module also checks afterwards whether the task has
-//! overwritten them.
+//! Places the inputs of a run (one execution of a task) in the sandbox.
 //!
-//! A *made input* is another task's output. A *direct input* comes from a `muster` command on the
-//! same host, bypassing the store. A *tree* is a large input directory that is unpacked once and
-//! reused.
+//! Most inputs come from the worker's content store. Small files are copied. Large files may be
+//! hard-linked or provided by an overlay mount, so this module also checks after the run whether
+//! the task has overwritten any of them in the store.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,7 +35,7 @@ use super::{collect_outputs, direct_files};
 
 /// The name prefix of internal inputs for function calls. They are safe to hard-link, because only
 /// the long-lived process that executes the calls opens them, and never for writing.
-const SERVER_PREFIX: &str = ".muster-";
+const CALL_INPUT_PREFIX: &str = ".muster-";
 
 /// Identifies a file in the store by its digest and by whether it is data or a program.
 type ObjectKey = (Digest, FileUse);
@@ -113,6 +111,7 @@ impl Sandbox {
         let mounted_inputs = self.mount_layer(store, run, work_depth)?;
         let current_dir = || RelPath::new(HERE).expect("the directory itself is a path");
         (self.enter(work_depth)).map_err(|error| staging_failure(&current_dir(), &error))?;
+        // A tree is a large input directory that is unpacked once and reused by later runs.
         let trees = InputTree::find_all(run);
         let is_outside_trees = |input: &&InputFile| !trees.iter().any(|tree| tree.contains(input));
         let inputs = run.inputs.iter().filter(is_outside_trees);
@@ -132,6 +131,7 @@ impl Sandbox {
         // Unpack archives last, so that no input is written through a symbolic link from an
         // archive.
         let mut unpacked = Vec::new();
+        // Skip the archive entries whose paths belong to inputs that other tasks have made.
         let made_names = BTreeSet::from_iter(run.made_inputs.iter().map(|made| made.name.as_str()));
         let is_from_other_task = |name: &RelPath| {
             let name = name.as_str();
@@ -169,6 +169,8 @@ impl Sandbox {
         }
     }
 
+    /// Places the inputs that come directly from a `muster` command on this host, bypassing the
+    /// store.
     fn place_direct_inputs(&mut self, run: &RunSpec) -> Result<(), ExitReason> {
         for input in &run.direct_inputs {
             let dir = run.direct_dir();
@@ -181,8 +183,8 @@ impl Sandbox {
         Ok(())
     }
 
-    /// Unpacks the archived parts of other tasks' outputs. Their separate files have already been
-    /// placed.
+    /// Finishes placing the inputs that other tasks have made. A task returns its small outputs in
+    /// one archive, which is unpacked here. Its other outputs were placed as ordinary inputs.
     ///
     /// An input with an `overlay` (unrelated to overlay mounts) is unpacked into a staging
     /// directory, and then moved over the sandbox's other files.
@@ -315,8 +317,8 @@ impl Sandbox {
     }
 
     /// Places one input so that the task's changes stay in the sandbox. Small inputs are verified
-    /// and copied. Large inputs with user-defined attributes get a private copy, which the slot
-    /// reuses for later runs.
+    /// and copied. A large `InputKind::File` needs its own permissions and modification time, which
+    /// a hard link cannot have. It gets a private copy instead, which is reused for later runs.
     fn place_input(
         &mut self,
         store: &ContentStore,
@@ -340,7 +342,7 @@ impl Sandbox {
             }
             InputKind::File(_) => self.place_private_copy(store, input),
             InputKind::Data
-                if run.call.is_some() && input.name.as_str().starts_with(SERVER_PREFIX) =>
+                if run.call.is_some() && input.name.as_str().starts_with(CALL_INPUT_PREFIX) =>
             {
                 self.place_link(store, input)
             }
@@ -579,8 +581,7 @@ pub(super) fn staging_failure(name: &RelPath, error: &io::Error) -> ExitReason {
     }
 }
 
-/// The maximum number of digests in `StoreLinks::overwritten`. Each recorded digest causes at most
-/// one private copy.
+/// The maximum number of digests in `StoreLinks::overwritten`.
 const OVERWRITTEN_MAX: usize = 1_024;
 
 /// How far file timestamps can lag behind the clock: one kernel tick at 100 Hz.

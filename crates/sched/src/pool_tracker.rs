@@ -1,9 +1,9 @@
 //! Tracks the pools below a master or foreman, and tells them which tasks need workers (the
 //! demand).
 //!
-//! A pool starts workers as batch jobs or over ssh. Its spare capacity is the number of workers
-//! that it can still start, and its "notes" explain why it starts none. Before a pool cancels a
-//! batch job, it "retires" the job's workers, so that they get no new tasks.
+//! A pool starts workers as batch jobs or over ssh. It asks for the demand, and reports how many
+//! more workers it can start, or why it starts none. Pools are tracked by link: this process's own
+//! pools connect as users, and the pools of other sites are reached through child foremen.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +28,7 @@ pub struct PoolTracker {
     /// The size that the pools behind each link may reach.
     size_limits: BTreeMap<LinkId, Vec<PoolLimit>>,
     /// The links to this process's own pools, which act for the site's operator. Only these pools
-    /// may retire workers.
+    /// may retire workers, that is, close them to new tasks before cancelling their batch job.
     operator_links: BTreeSet<LinkId>,
     /// Why the pools start no workers. A note about tasks that one pool cannot run is left out if
     /// another pool could run them.
@@ -36,7 +36,7 @@ pub struct PoolTracker {
     /// The pending jobs of this process's own pools.
     pending_jobs: BTreeMap<LinkId, Vec<PendingJobs>>,
     has_changed: bool,
-    /// The counts by pool, or `None` if nothing reads them, as in simulations.
+    /// The job and worker counts of each pool, or `None` if nothing reads them, as in simulations.
     table: Option<Box<PoolTable>>,
 }
 
@@ -52,7 +52,7 @@ impl PoolTracker {
         self.update_notes();
     }
 
-    /// Returns whether the pools behind a link would start a worker for any waiting task.
+    /// Returns whether the pools behind a link can start more workers and report no obstacle.
     pub fn is_ready(&self, link: LinkId) -> bool {
         self.capacities.is_ready(link)
     }

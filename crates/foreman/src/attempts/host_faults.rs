@@ -16,9 +16,10 @@ pub(crate) struct AttemptWithResult<'a> {
     pub ran: &'a mut Arc<RunResult>,
 }
 
-/// Drops a result and requeues its lease if the host may be at fault. Returns `true` in that case,
-/// and the caller then cancels the attempt at the child. Otherwise, a failed result is annotated so
-/// that the parent can decide whether this site is at fault.
+/// Moves a failed task back to the site's queue if its host may be at fault, and returns `true`.
+/// The caller then drops the result, and cancels the attempt at the child that ran it.
+///
+/// Any other failure is annotated, so that the parent can decide whether this site is at fault.
 pub(crate) fn move_if_host_fails(
     now: Time,
     leases: &mut SiteLeases,

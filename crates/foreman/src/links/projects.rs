@@ -1,6 +1,9 @@
-//! Tracks the projects whose tasks reach this site, directly or through another foreman. A project
-//! is *replaced* when its owner recreates it under the same name. A replaced project's tasks run
-//! only while no other tasks wait.
+//! Tracks the projects whose tasks reach this site, directly or through another foreman. Each
+//! project has one master, and is recorded in the spool (the foreman's durable state).
+//!
+//! If an owner recreates a project under the same name, the site may still hold tasks of the old
+//! project. The old project is then marked as *replaced*, and its tasks run only while no other
+//! tasks wait.
 
 use muster_proto::wire::ProjectInfo;
 use muster_proto::{LinkId, MasterId, Peer, Role, TaskKey, Time};
@@ -101,8 +104,8 @@ fn known_projects(spool: &Spool) -> Vec<ProjectInfo> {
         .collect()
 }
 
-/// Drops the leases of replaced projects: waiting leases immediately, and running leases when their
-/// slots are needed.
+/// If any task is queued, evicts the leases of replaced projects: all waiting leases, and as many
+/// running leases as it takes to empty the queue.
 pub(crate) fn evict_replaced_projects(
     now: Time,
     leases: &mut SiteLeases,
@@ -132,7 +135,7 @@ pub(crate) fn evict_replaced_projects(
     // The pairs are `(is_waiting, task)`. Sort them so that the reverse loop below drops waiting
     // leases first, and then the newest tasks.
     replaced.sort_unstable();
-    // Check again later if there were such leases. Also check again while a restarted foreman waits
+    // Check again later if any lease was found. Also check again while a restarted foreman waits
     // for its children to list their running attempts, which may belong to replaced projects.
     leases.may_have_replaced_project = !replaced.is_empty() || awaited_inventories.is_some();
     for (is_waiting, key) in replaced.into_iter().rev() {

@@ -1,5 +1,7 @@
-//! Tells a reconnected master what happened to its reserve, the tasks that the site was allowed to
-//! start in its absence.
+//! Hands a reserve back to a master that has reconnected.
+//!
+//! A reserve is a list of extra tasks that the site may start while the master is unreachable.
+//! When the master returns, it needs to learn what has happened to each of these tasks.
 
 use muster_proto::batch::cut;
 use muster_proto::wire::Inventory;

@@ -27,7 +27,8 @@ use crate::records::run_record::truncate_digest;
 /// Tracks the results that a command has written, and the results that it could not write to the
 /// requested paths.
 ///
-/// The default value has the libraries' policy: results always overwrite existing files.
+/// CLI commands create it with `begin`. The client libraries use `default`, with which results
+/// always overwrite existing files.
 #[derive(Debug, Default)]
 pub struct ResultPlaces {
     /// The file system's time when the command started. Files that changed later count as edited by
@@ -45,15 +46,14 @@ pub type FileTime = (i64, i64);
 
 #[derive(Debug, Default)]
 struct PlacementState {
-    /// The origins of the tasks in the batch that is being downloaded.
+    /// When and where each task of the current batch of downloads was submitted.
     origins: HashMap<TaskId, TaskOrigin>,
     /// Finds *deliveries*, the recorded downloads of earlier runs. Loaded lazily.
     deliveries: Option<DeliveryFinder>,
     /// The most recently written results.
     recent_results: HashMap<FileKey, WrittenResult>,
-    /// When `recent_results` is full, it replaces this map. A result that drops out of both maps is
-    /// still not overwritten: it was written after `started_at`, so it counts as edited by the
-    /// user.
+    /// The contents of `recent_results` when it was last full. Even older results are forgotten,
+    /// but still protected: they were written after `started_at`, so they count as user edits.
     older_results: HashMap<FileKey, WrittenResult>,
     /// The files written for each task, until `take_files` removes them.
     files: HashMap<TaskId, Vec<PlacedFile>>,
@@ -99,10 +99,11 @@ pub struct ResultNotes {
     pub set_aside: Option<(u64, RenamedResult)>,
     /// Results that could not be written.
     pub unplaced: Vec<UnplacedResult>,
-    /// Skipped outputs: sockets, pipes, devices, and links that point outside a task's directory.
+    /// Outputs that were left out: sockets, pipes, devices, and symbolic links that point outside
+    /// a task's directory.
     pub left_out: Vec<String>,
-    /// Resource limits that were lower for `--in-place` tasks than in this process, as worker,
-    /// limit name and value.
+    /// `(worker, limit name, value)` for each `ulimit` that was lower for an `--in-place` task than
+    /// it is in this process.
     pub lower_limits: BTreeSet<(String, String, u64)>,
 }
 
@@ -128,7 +129,8 @@ pub enum RenameReason {
     /// The task was submitted from another directory, and the existing file did not come from
     /// there.
     OtherDirectory,
-    /// The task has no record, so the existing file may be the better result.
+    /// The task was submitted through a library or from another computer, so it is unknown which
+    /// of the two files is the better result.
     UnknownOrigin,
     /// The task was interrupted, and the existing file is a complete result.
     Interrupted,
@@ -393,9 +395,8 @@ impl PlacementState {
         if contents == Some(digest) {
             return None;
         }
-        // Match deliveries by contents, so that `chmod` or `touch` does not make a file count as
-        // edited.
-        // A `first_run` of 0 searches all runs.
+        // Search the deliveries of all runs, from run 0. Match them by contents, so that `chmod` or
+        // `touch` does not make a file count as edited.
         let delivery = self
             .deliveries_to(path, 0)
             .iter()

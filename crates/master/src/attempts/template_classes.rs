@@ -1,5 +1,8 @@
 //! Maps templates (settings that many tasks share) to scheduler classes (queues of tasks with equal
-//! requirements). A *variant* is a copy of a template with adjusted resources.
+//! requirements).
+//!
+//! When the master sizes tasks automatically, it makes *variants* of a template: copies that
+//! request, for example, more memory. Each variant has its own class.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,9 +29,8 @@ impl TemplateClasses {
         self.by_template.get(&template).copied()
     }
 
-    /// Returns the class for `template`, creating the class if necessary. If the master sizes the
-    /// tasks' resources automatically, new tasks may start with a variant of the template. In that
-    /// case, returns the variant's class.
+    /// Returns the class for `template`, creating the class if necessary. If the template's tasks
+    /// currently use a variant for their first attempt, returns the variant's class.
     pub fn acquire(
         &mut self,
         state: &DurableState,
@@ -56,8 +58,9 @@ impl TemplateClasses {
         {
             spec.policy.algorithm = Algorithm::CachedFiles;
         }
-        // The master enforces the concurrency and rate limits itself. They apply to the whole
-        // submit or, without a submit, to the original template.
+        // `needs_permits` means that the master limits how these tasks start. This is the master's
+        // own scheduler, so replace the flag with the limits themselves. They are shared by all
+        // tasks with the same submit ID or, if there is none, with the same original template.
         if std::mem::take(&mut spec.needs_permits) {
             (spec.leased_max, spec.start_interval) =
                 (definition.running_max, definition.start_interval);
@@ -76,7 +79,8 @@ impl TemplateClasses {
         Some(class)
     }
 
-    /// Makes a template's future classes prefer the sites that have their inputs.
+    /// Records that a template's tasks read other tasks' outputs, and should run at the sites that
+    /// store those outputs. Does not affect existing classes.
     pub fn place_near_outputs(&mut self, template: TemplateId) {
         self.near_outputs.insert(template);
     }

@@ -1,5 +1,5 @@
-//! Formats the notes in a run's summary. They cover outputs that were renamed, overwritten or not
-//! saved, inputs that were not uploaded, and workers with low resource limits.
+//! Formats the notes in a run's summary. They cover outputs that were renamed, overwritten, skipped
+//! or not saved, and workers with low resource limits.
 
 use std::fmt::Write as _;
 use std::mem::discriminant;
@@ -93,8 +93,7 @@ pub fn describe_renamed_results(notes: &ResultNotes) -> String {
     text
 }
 
-/// Describes overwritten files, workers with lower resource limits, and inputs that were not
-/// uploaded.
+/// Describes overwritten files, workers with lower resource limits, and skipped outputs.
 pub fn describe_notes(notes: &ResultNotes) -> String {
     let mut text = String::new();
     if let (count @ 1.., paths) = &notes.replaced {

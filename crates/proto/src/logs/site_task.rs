@@ -8,7 +8,8 @@ use crate::tagged::is_default;
 use crate::time::Span;
 use crate::usage::Usage;
 
-/// A task that has run at a site. Readers skip fields that they do not know.
+/// A line of the task log. It describes an attempt that has run at the site or, if `paid` is set,
+/// the time used by the site's batch jobs. Readers skip fields that they do not know.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SiteTask {
@@ -19,7 +20,7 @@ pub struct SiteTask {
     pub site: String,
     /// The name of the person who submitted the task, or the text `owner` for the project's owner.
     pub person: String,
-    /// The name of the master or foreman that leased the task to this site.
+    /// The task's project or, if that is unknown, the foreman that leased the task to this site.
     pub project: String,
     /// The task's number at its master.
     pub task: TaskId,
@@ -27,10 +28,10 @@ pub struct SiteTask {
     pub host: String,
     /// The task's program and arguments, truncated to fit.
     pub command: Vec<String>,
-    /// Whether the task succeeded.
+    /// Whether the task is done, that is, has finished successfully.
     pub is_done: bool,
-    /// Whether the attempt was lost, or will be continued from a checkpoint. If so, only its times
-    /// are accounted.
+    /// Whether the attempt was interrupted: it was lost, or will be continued from a checkpoint.
+    /// Its time then counts as usage, but it does not add to the number of tasks.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_interrupted: bool,
     /// The wall-clock run time.
@@ -50,8 +51,8 @@ pub struct SiteTask {
     /// old lines once into its usage ledger, the table of who has used how much core time.
     #[serde(skip_serializing_if = "is_default")]
     pub master: Option<MasterId>,
-    /// If set, the line does not describe a task. Instead, it records how much batch job time the
-    /// site has used since the previous line of this kind.
+    /// The batch job time that the site has paid for since the previous line of this kind. `None`
+    /// on a line that describes an attempt.
     #[serde(skip_serializing_if = "is_default")]
     pub paid: Option<Usage>,
 }

@@ -2,8 +2,7 @@
 //! releases understand each other.
 //!
 //! For example, a master sends the text "no answer from X" and the value `NoteKind::NoAnswer`. A
-//! current client can match on the value, while an older client just prints the text. `Kind` is the
-//! Rust type of such a value, and `Kinds` is a list of encoded values.
+//! current client can match on the value, while an older client just prints the text.
 
 use std::fmt::{self, Display};
 
@@ -118,9 +117,9 @@ impl<'de, T> Deserialize<'de> for Sentence<T> {
     }
 }
 
-/// A list element in a frame that contains one sentence.
+/// An item that contains one sentence. Frames carry lists of these items.
 pub trait HasSentence {
-    /// The sentence's typed value.
+    /// The type of the sentence's value.
     type Kind: Display + Serialize + DeserializeOwned;
 
     fn sentence(&self) -> &Sentence<Self::Kind>;
@@ -140,7 +139,7 @@ impl<T: Display + Serialize + DeserializeOwned> HasSentence for Sentence<T> {
     }
 }
 
-/// The encoded typed values of a list of sentences, in list order.
+/// The encoded typed values (such as `NoteKind`s) of a list of sentences, in list order.
 ///
 /// Each value is encoded separately, so that an unknown type does not prevent a reader from
 /// decoding the others. A sentence without a type has no bytes.

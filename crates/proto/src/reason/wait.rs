@@ -1,7 +1,6 @@
 //! The reasons why an unfinished task is not running.
 //!
-//! A child is a worker or foreman that is connected to the master. A pool starts workers as batch
-//! jobs or over ssh. Counted resources are named quantities such as licences.
+//! Most reasons concern the master's children: the workers and foremen that are connected to it.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,20 +8,17 @@ use super::Restart;
 use crate::counted::Counted;
 use crate::{Capabilities, RelPath, Resources, Span, TaskId};
 
-/// Why a task waits at its master, and why no pool starts a worker for it.
+/// Why a task waits at its master, and why no pool (which starts workers as batch jobs or over
+/// ssh) starts a worker for it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Wait {
     pub cause: WaitCause,
-    /// Messages from the pools that start no worker for the task. The status reply has the same
-    /// notes as typed values.
+    /// Messages from the pools that start no worker for the task.
     pub pool_notes: Vec<String>,
 }
 
 /// Why a task waits at its master. Append new variants, because their order is part of the wire
 /// format.
-///
-/// `is_call` is set for function-call tasks. A worker also refuses those if it cannot run the
-/// server program that executes the calls.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum WaitCause {
@@ -41,7 +37,7 @@ pub enum WaitCause {
     /// checkpoint.
     CheckpointUnchanged,
     /// The task is suspected of crashing workers, because workers were lost while running it.
-    /// Suspect tasks run one at a time, and another suspect task is running now.
+    /// Suspect tasks run one at a time, so this task is held back until another suspect finishes.
     HeldBack,
     /// No child is connected.
     NoChild,
@@ -53,7 +49,8 @@ pub enum WaitCause {
         request: Resources,
         nearest: Option<Resources>,
     },
-    /// No worker that is large enough has the `needed` counted resources.
+    /// No worker that is large enough has the `needed` counted resources, which are named
+    /// quantities such as licences.
     NoCountedResources { needed: Counted },
     /// The project has fewer counted resources than are `needed`.
     ProjectHasTooFew { needed: Counted, total: Counted },
@@ -67,12 +64,13 @@ pub enum WaitCause {
     EarlierRelease { missing: Capabilities },
     /// No worker can access the directory in which the task runs.
     NoDirectory,
-    /// No worker that the task fits has all `features`.
+    /// No worker that the task fits has all `features`. If the task is a function call
+    /// (`is_call`), the workers may instead be unable to run the program that executes calls.
     NoFeatures {
         features: Vec<String>,
         is_call: bool,
     },
-    /// The sites that the task fits have refused it.
+    /// The sites that the task fits refuse to serve it. `is_call` is as in `NoFeatures`.
     NotServed { is_call: bool },
     /// The workers that the task fits are quarantined, which means that they get no tasks for a
     /// while because of failures. The earliest quarantine ends after `wait`.

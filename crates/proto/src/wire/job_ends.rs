@@ -2,8 +2,6 @@
 //!
 //! For example, a three-hour task never finishes in two-hour jobs. These messages let the master
 //! detect that and fail the task, instead of retrying it for ever (guarantee S2).
-//!
-//! A pool is the component that submits these jobs.
 
 use serde::{Deserialize, Serialize};
 
@@ -59,12 +57,13 @@ pub struct JobEnded {
     pub master: MasterId,
     /// Why the job ended, and its limits.
     pub end: JobEnd,
-    /// Whether the worker announced its shutdown. Otherwise its link was lost.
+    /// How the worker left: `true` if it announced its shutdown, `false` if its link was lost.
     pub was_announced: bool,
-    /// Whether the worker knew its job's time limit in advance. If so, the master can expect other
-    /// workers to report their limits too.
+    /// Whether the worker could foresee the end, because it knew its job's time limit. The master
+    /// can then compare that limit with other workers' limits to find a longer job.
     pub was_foreseen: bool,
-    /// Whether the pool may request more of the resource that the job has used up.
+    /// Whether the job's pool (the component that submitted it) may request a larger job: one with
+    /// more time or memory, whichever ran out.
     pub may_grow: bool,
     /// The number of attempts of all masters that were running in the job.
     pub running: u32,
@@ -72,7 +71,7 @@ pub struct JobEnded {
     pub attempts: Vec<CutAttempt>,
 }
 
-/// An attempt that was interrupted because its job ended.
+/// An attempt that was cut short because its job ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CutAttempt {
     /// The task's number at its master.

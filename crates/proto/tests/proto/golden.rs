@@ -106,6 +106,7 @@ fn every_frame_kind_matches_its_golden_file() {
         } else if kind.has_tagged_fields() {
             1
         } else {
+            // This kind has only one format, so the newest version will do.
             VERSIONS.1
         };
         let bytes: Vec<Vec<u8>> = frames
@@ -117,6 +118,7 @@ fn every_frame_kind_matches_its_golden_file() {
             Vec::from_iter(bytes.iter().filter_map(|encoding| decoded(encoding))),
             frames
         );
+        // A kind that can be extended with tagged (named) fields also has a file for schema 9.
         if kind.has_tagged_fields() {
             frames.extend(
                 schema_9_samples()
@@ -197,6 +199,7 @@ fn frames_are_downgraded_for_version_1() {
         assert!(bytes[6] == 1 && reduced != frame, "{frame:?}");
         assert_eq!(encoded_for(1, &reduced), bytes);
     }
+    // Version 1 lacks these kinds, so a frame of an older kind is sent in their place.
     for (kind, substitute) in [
         (FrameKind::Stop, FrameKind::Cancel),
         (FrameKind::Recall, FrameKind::Cancel),

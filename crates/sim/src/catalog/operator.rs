@@ -1,7 +1,7 @@
 //! The operator of the simulated catalog: adds and promotes new replicas, and replaces lost ones.
 //!
 //! As usual in Raft, a new replica joins as a learner, which does not vote, and is then promoted to
-//! a voter. While the set of voters is changing, `outgoing` lists the old voters.
+//! a voter. While the set of voters is changing, `Membership::outgoing` lists the old voters.
 
 use std::collections::BTreeSet;
 
@@ -102,7 +102,7 @@ impl CatalogOperator {
         let sees_settled = |host: &ReplicaHost| {
             host.replica
                 .as_ref()
-                .map(|sees_settled| is_settled(sees_settled.membership()))
+                .map(|replica| is_settled(replica.membership()))
         };
         world.current_leader().is_some()
             && world

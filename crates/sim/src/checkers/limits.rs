@@ -44,7 +44,7 @@ struct Lease {
     parent: ActorId,
     since: Time,
     /// Whether the parent learned of the lease from the inventory that the child sent on reconnect.
-    is_listed: bool,
+    is_from_inventory: bool,
 }
 
 impl LimitChecker {
@@ -91,14 +91,14 @@ impl LimitChecker {
                 attempt,
                 loss: Some(_),
             } => {
-                // Stop checking this attempt. The worker has already reported the attempt as
-                // started, and may start it again when there is free disk space.
+                // The worker may restart a run that it has killed for lack of disk space. It has
+                // already reported the attempt as started, so do not check the second start.
                 self.leases.remove(&(actor, attempt));
             }
             Observation::RunStarted { actor, run } => {
                 if let Some(lease) = self
                     .master_lease(facts, actor, run.attempt)
-                    .filter(|lease| !lease.is_listed)
+                    .filter(|lease| !lease.is_from_inventory)
                 {
                     self.check_concurrency(findings.now, facts, run, lease.since);
                     self.check_seats(findings.now, facts, run, lease.since);
@@ -142,7 +142,7 @@ impl LimitChecker {
                             Lease {
                                 parent,
                                 since: queued_at,
-                                is_listed: false,
+                                is_from_inventory: false,
                             },
                         );
                     }
@@ -181,7 +181,7 @@ impl LimitChecker {
                         Lease {
                             parent,
                             since: now,
-                            is_listed: true,
+                            is_from_inventory: true,
                         },
                     );
                 }
@@ -202,7 +202,8 @@ impl LimitChecker {
     }
 
     /// Follows the leases of `attempt` from `child` up to the master, and returns the master's
-    /// lease. Returns `None` if any parent on the way has no lease.
+    /// lease. Returns `None` if any parent on the way has no lease. The result is marked
+    /// `is_from_inventory` if any lease on the way is.
     fn master_lease(
         &self,
         facts: Facts<'_>,
@@ -212,10 +213,10 @@ impl LimitChecker {
         let mut is_from_inventory = false;
         loop {
             let lease = self.leases.get(&(child, attempt))?;
-            is_from_inventory |= lease.is_listed;
+            is_from_inventory |= lease.is_from_inventory;
             if facts.actors.master_id_of(lease.parent).is_some() {
                 return Some(Lease {
-                    is_listed: is_from_inventory,
+                    is_from_inventory,
                     ..*lease
                 });
             }
@@ -236,7 +237,7 @@ impl LimitChecker {
             // count only if the inventory arrived before `leased_at`. Two speculative copies of
             // such an attempt count as one, because an inventory does not show that there are two.
             let is_counted = |lease: Lease| {
-                !lease.is_listed || lease.since < leased_at && !known.contains(&run.attempt)
+                !lease.is_from_inventory || lease.since < leased_at && !known.contains(&run.attempt)
             };
             if self
                 .master_lease(facts, worker, run.attempt)

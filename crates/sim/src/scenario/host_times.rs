@@ -13,7 +13,8 @@ use super::job_list::{InvalidJobs, parse_instant, time_origin};
 pub struct HostTimes(Arc<[Vec<(Span, Span)>]>);
 
 impl HostTimes {
-    /// Reads a table with the columns `host`, `from` and `to`. Times are seconds since the start, unless they have a unit.
+    /// Reads a table with the columns `host`, `from` and `to`. Times are seconds since the start,
+    /// unless they have a unit.
     ///
     /// # Errors
     /// Fails if a column is missing, or a row is invalid.
@@ -71,6 +72,7 @@ mod tests {
 
     #[test]
     fn parses_and_sorts_availability_intervals() {
+        // The last row is an empty interval, which is dropped.
         let text = "host,from,to\nb,0,1h\na,7200,3h\na,10,20\na,5,5\n";
         let times = HostTimes::read(text).expect("the table is valid");
         let hosts: Vec<_> = times.hosts().collect();

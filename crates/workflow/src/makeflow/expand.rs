@@ -83,7 +83,8 @@ impl<'a> Part<'a> {
         SyntaxError::at(self.text, offset, message)
     }
 
-    /// Returns the offset of the first unquoted occurrence of any of `targets`, ignoring comments.
+    /// Returns the offset of the first unquoted occurrence of any of `targets`, before any `#`
+    /// comment.
     pub fn find(self, targets: &[char]) -> Option<usize> {
         let mut quote = Quote::None;
         let mut chars = self.text[self.start..self.end].char_indices();

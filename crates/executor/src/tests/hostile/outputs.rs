@@ -1,7 +1,7 @@
 //! Tests with tasks that leave a malicious directory entry where an output is expected. Each case
 //! has a name, a script and a list of declared outputs. `$PROTECTED` is a directory outside the
-//! sandbox that must not change; it holds the files `precious` and `twin`. A script exits with
-//! status 77 to skip its case.
+//! sandbox that must not change; it holds the files `precious` and `twin` (which has a second hard
+//! link). A script exits with status 77 to skip its case.
 //!
 //! The sandbox starts with the input `in` and the parent directories of the outputs, which is why
 //! some scripts begin with `rmdir`. An output that cannot be collected is reported as *missing*. A
@@ -27,7 +27,8 @@ fn only_regular_files_inside_sandbox_are_collected() {
     run_cases("output", &cases);
 }
 
-/// An unprivileged supervisor cannot open a directory that the task has made inaccessible.
+/// The process that collects outputs has no privileges here: it runs as an ordinary user, without
+/// a user namespace. Unlike in `permission_cases`, file permissions therefore apply to it.
 #[test]
 fn inaccessible_output_is_reported_as_unreadable() {
     let cases = [
@@ -104,6 +105,7 @@ fn link_cases() -> Vec<Case> {
         )
         .expect_missing("out", Link),
         case("output/link-to-device", "ln -s /dev/zero out", &["out"]).expect_missing("out", Link),
+        // This link is collected, because it leads to a regular file inside the sandbox.
         case("output/link-to-own-input", "ln -s in out", &["out"])
             .expect_output("out", SMALL_CONTENTS),
         case(
@@ -167,6 +169,7 @@ fn link_cases() -> Vec<Case> {
         .expect_output("d/a", "a\n")
         .expect_dropped("d/b")
         .expect_dropped("d/c"),
+        // A hard link is a regular file inside the sandbox, so it is collected.
         case(
             "output/hard-link-to-file",
             "ln $PROTECTED/precious out",
@@ -311,6 +314,7 @@ fn unusual_name_cases() -> Vec<Case> {
     ]
 }
 
+/// Like a symbolic link, a mount point is not followed, and is reported as `Link`.
 fn mount_cases() -> Vec<Case> {
     vec![
         case(

@@ -77,8 +77,8 @@ fn known_replicas(keys: &Path) -> Vec<String> {
         .unwrap_or_default()
 }
 
-/// Returns the replica's site. If this host joined with the catalog role, the site in its
-/// certificate replaces the default.
+/// Returns the replica's site. If `--site` has its default, `home`, and `muster join` has given
+/// this host a catalog certificate, returns the site in that certificate.
 fn replica_site(args: &StartArgs) -> Result<String, CommandError> {
     let host = joined::host(Some(&args.daemon.keys_dir()?)).filter(|_| args.site == "home");
     let roles = host.iter().flat_map(|host| host.roles());

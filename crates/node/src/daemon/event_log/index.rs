@@ -12,8 +12,8 @@ use muster_proto::logs::task_record::TaskRecord;
 pub(super) struct Index {
     /// Line positions in chunks, keyed by task id divided by `CHUNK_TASKS`.
     ended: BTreeMap<u64, Box<[LinePosition; CHUNK_TASKS]>>,
-    /// One entry per submission. The key is the first task. The value is the last task and the time
-    /// of the submission in Unix milliseconds.
+    /// The ranges of tasks that were submitted at about the same time. Maps the first task to
+    /// `(last task, submit time in Unix milliseconds)`.
     submits: BTreeMap<TaskId, (TaskId, u64)>,
     /// Maps each retried task to its new id.
     retried: BTreeMap<TaskId, TaskId>,
@@ -76,9 +76,9 @@ impl Index {
         };
         // Merge consecutive submissions to keep the index small, because a program may submit its
         // tasks one at a time.
-        if let Some((_, (end, previous))) = self.submits.last_key_value()
-            && end.0 + 1 == first.0
-            && at_ms.abs_diff(*previous) < MERGE_WINDOW_MS
+        if let Some((_, (previous_last, previous_ms))) = self.submits.last_key_value()
+            && previous_last.0 + 1 == first.0
+            && at_ms.abs_diff(*previous_ms) < MERGE_WINDOW_MS
             && let Some(mut previous) = self.submits.last_entry()
         {
             previous.get_mut().0 = last;
@@ -103,7 +103,7 @@ impl Index {
     }
 
     /// Clears `run_ended_ms` if it implies that the task started before it was submitted, which
-    /// means that the worker's clock is wrong.
+    /// means that the worker's clock is wrong. Also clears it if the submit time is unknown.
     pub(super) fn without_impossible_end_time(&self, mut record: TaskRecord) -> TaskRecord {
         let earliest_end_ms =
             |submitted_ms: u64| submitted_ms.saturating_add(record.wall.0 / 1_000);
