@@ -16,6 +16,7 @@ use tempfile::{TempDir, tempdir};
 #[test]
 fn inputs_are_uploaded_and_outputs_downloaded() {
     let (dir, queue) = local_queue();
+    // The `=` must not be taken for the `PATH=NAME` syntax.
     let data = dir.path().join("da=ta");
     fs::write(&data, "0123456789").unwrap();
     let task = Task::shell("cat da=ta renamed bytes part > all; cp all copy; echo > log")
@@ -32,6 +33,7 @@ fn inputs_are_uploaded_and_outputs_downloaded() {
     let finished = queue.wait().unwrap().unwrap();
 
     assert_eq!(finished.number(), number);
+    // `log` is not downloaded, because the task succeeded.
     assert_eq!(finished.outputs().count(), 2);
     for path in ["out/all", "out/deep/other"] {
         let contents = fs::read_to_string(dir.path().join(path)).unwrap();
@@ -225,18 +227,18 @@ fn resubmitting_a_key_from_a_new_queue_does_not_rerun_the_task() {
     let line = format!(
         "echo $MUSTER_TASK_ID >> {dir_path}/runs; until [ -e {dir_path}/go ]; do sleep 0.05; done; cat {dir_path}/runs"
     );
-    let first = connect();
-    first.submit(Task::shell(&line).key("step")).unwrap();
-    first.close().unwrap();
+    let old_queue = connect();
+    old_queue.submit(Task::shell(&line).key("step")).unwrap();
+    old_queue.close().unwrap();
 
-    let second = connect();
-    second.submit(Task::shell(&line).key("step")).unwrap();
-    second.flush().unwrap();
+    let new_queue = connect();
+    new_queue.submit(Task::shell(&line).key("step")).unwrap();
+    new_queue.flush().unwrap();
     fs::write(dir.path().join("go"), "").unwrap();
 
-    // Only task 1, from the first queue, has run.
-    assert_eq!(second.wait().unwrap().unwrap().stdout().unwrap(), "1\n");
-    second.close().unwrap();
+    // Only task 1, from the old queue, has run.
+    assert_eq!(new_queue.wait().unwrap().unwrap().stdout().unwrap(), "1\n");
+    new_queue.close().unwrap();
     master.close(StopMode::Kill);
 }
 

@@ -24,12 +24,13 @@ fn run_job_script(prolog: &str, checks_prolog: bool, has_bash: bool) -> ScriptOu
     // The login profile resets `PATH`, and defines a `module` that can load only `gromacs`.
     let profile = "PATH=/usr/bin:/bin\nmodule() { [ \"$2\" = gromacs ] && export LOADED=$2; }\n";
     fs::write(path(".bash_profile"), profile).expect("test IO succeeds");
+    // `setup` works, although two of its commands return false.
     fs::write(
-        // A script that works, although two of its commands return false.
         path("setup"),
         "false\nexport LOADED=setup\n[ -f absent ] && . ./absent\n",
     )
     .expect("test IO succeeds");
+    // The fake worker.
     fs::write(
         path("muster"),
         "#!/bin/sh\nfirst=${PATH%%:*}\necho \"$LOADED ${first##*/}\"\n",
@@ -39,11 +40,12 @@ fn run_job_script(prolog: &str, checks_prolog: bool, has_bash: bool) -> ScriptOu
         .expect("test IO succeeds");
     // `broken` fails with an explicit `return 1`.
     fs::write(path("broken"), "[ -f absent ] || return 1\n").expect("test IO succeeds");
-    // `probes` only tests whether a command exists, whereas `site` relies on the missing command.
+    // Two scripts call a missing command: `probes` expects that it may fail, and `site` needs it.
     let probes = "absent 2> /dev/null\nabsent || :\nif absent; then :; fi\nexport LOADED=probes\n";
     for (name, text) in [("probes", probes), ("site", "absent load\nexport X=1\n")] {
         fs::write(path(name), text).expect("test IO succeeds");
     }
+    // `inherited` is the only directory in the `PATH` that the job starts with.
     fs::create_dir(path("inherited")).expect("test IO succeeds");
     if has_bash {
         symlink("/bin/bash", path("inherited/bash")).expect("test IO succeeds");

@@ -1,9 +1,11 @@
 //! The frames that are exchanged on a control connection.
 //!
 //! A frame is `length u32 | kind u16 | schema u16 | payload`. The header is little-endian, the
-//! payload is postcard, and `length` counts only the payload. Kind and schema numbers are assigned
-//! explicitly. A released payload format never changes, so a new format gets the next schema
-//! number. Each side first sends `Hello`, which negotiates the link's version.
+//! payload is encoded with postcard, and `length` counts only the payload. `kind` is the frame's
+//! type, and `schema` numbers the payload formats of that kind: a released format never changes, so
+//! a new format gets the next number.
+//!
+//! Each side first sends `Hello`, which negotiates the protocol version for the whole connection.
 //!
 //! The decoder treats its input as untrusted. It returns a [`WireError`] for a payload longer than
 //! `limits::FRAME_BYTES_MAX`, an unknown kind or schema, trailing bytes, a list longer than
@@ -96,8 +98,8 @@ use crate::peer::Role;
 
 /// The oldest and newest protocol versions that this release supports.
 ///
-/// Versions 1 and 8 are implemented in [`crate::legacy`]. The newest version is extended with
-/// [`crate::tagged`] fields.
+/// Versions 1 and 8 are implemented in [`crate::legacy`], and 2 to 7 were never released. Later
+/// versions use [`crate::tagged`] fields, which a reader can skip if it does not know them.
 pub const VERSIONS: (u16, u16) = (1, 12);
 
 /// The first version with task idempotency keys, several templates in a submit, and

@@ -22,14 +22,13 @@ pub(crate) struct ActivityReports {
     pub debounce: Debounce,
     /// The link that the last report went to, and the tasks that it listed.
     last_sent: Option<(LinkId, Vec<ReportedTask>)>,
-    /// A slot keeps copies of input files so that its later tasks can reuse them. This is the total
-    /// size of these copies in the last report.
+    /// The last reported size of the input file copies that slots keep for their later tasks.
     copies_bytes: u64,
     /// The disks that were not responding at `stalls_noted_at`.
     stalled_disks: Vec<StalledDisk>,
     stalls_noted_at: Time,
-    /// The accounting data of each finished attempt. Reports include an attempt's entry until the
-    /// parent acknowledges its result.
+    /// Whom to charge for each finished attempt, and for which resources. Reports repeat a cost
+    /// until the result is acknowledged, because a foreman forgets the costs when it restarts.
     pub result_costs: BTreeMap<AttemptId, RunCost>,
 }
 

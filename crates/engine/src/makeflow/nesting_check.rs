@@ -1,8 +1,10 @@
 //! Checks, before any rule runs, whether workflows are nested too deeply.
 //!
-//! A check at run time would come too late, because a workflow that includes itself twice would
-//! start 2^64 processes. The search is depth-first. It skips files that cannot be read yet, because
-//! each nested workflow repeats the check when it starts.
+//! A rule can run another workflow in a new process. Checking the depth only as each process starts
+//! would be too late: a workflow that runs itself twice doubles its processes at every level.
+//!
+//! The check therefore reads the nested workflows in advance, depth-first. It skips a file that
+//! cannot be read yet. That workflow runs the same check when it starts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

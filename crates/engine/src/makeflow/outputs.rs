@@ -1,14 +1,14 @@
 //! Tracks the files that each Makeflow rule created, and deletes them before the rule runs again. A
 //! rule is said to own those files. Ownership is recorded in the workflow's log.
 //!
-//! Each output has an `Owned` record with a set of hashed paths, `names`. Suppose that the output
-//! directory `out` already contains `out/old`, and the rule writes `out/new`. While the rule runs,
-//! `names` lists what was there before (`out/old`), and the rule owns everything else. When the
-//! rule ends, `names` is replaced by what it owns (`out/new`), and `owns_only_names` is set. In
-//! both states, `Owned::owns` says whether the rule owns a path.
+//! Each output has an `Owned` record, whose `owns` method says whether the rule owns a path.
+//! Suppose that the output directory `out` contains `out/old`, and the rule writes `out/new`:
 //!
-//! A rule may also own parent directories of an output, which `parent_dir_count` counts. For example, if the
-//! rule for `a/b/out` creates `a/b`, then `parent_dir_count` is 1 and `a/b` is called the output's root.
+//! - While the rule runs, it owns everything except the record's `names`, here `out` and `out/old`.
+//! - Once the rule has ended, it owns only `names`, now `out/new`, and `owns_only_names` is set.
+//!
+//! An output's *root* is the topmost path that the rule creates for it. If the rule for `a/b/out`
+//! also creates `a/b`, the root is `a/b` and `parent_dir_count` is 1.
 //!
 //! A directory that a rule created may since have gained unrelated files. These files are moved
 //! aside while the rule runs again, so that the rule's `mkdir` succeeds, and are restored
@@ -38,7 +38,7 @@ pub struct Outputs<'a> {
     /// The files that belong to each output, keyed by the hash of the output's name.
     pub owned: BTreeMap<u64, Owned>,
     /// The rule that produces each output. Built lazily, because only directories need it.
-    makers: OnceCell<BTreeMap<&'a str, u32>>,
+    producers: OnceCell<BTreeMap<&'a str, u32>>,
 }
 
 impl<'a> Outputs<'a> {
@@ -51,7 +51,7 @@ impl<'a> Outputs<'a> {
             makeflow,
             graph,
             owned,
-            makers: OnceCell::new(),
+            producers: OnceCell::new(),
         }
     }
 
@@ -161,7 +161,7 @@ impl<'a> Outputs<'a> {
         let is_former = |path: &str| {
             let mut former = directories_above(path)
                 .chain([path])
-                .filter(|ancestor| !self.makers().contains_key(ancestor));
+                .filter(|ancestor| !self.producers().contains_key(ancestor));
             former.any(|output| {
                 let owned = self.owned.get(&name_hash(output));
                 owned.is_some_and(|owned| {
@@ -194,7 +194,8 @@ impl<'a> Outputs<'a> {
     }
 
     /// Removes the files that `rule` owns under `root`. If the rule owns `root` itself and
-    /// unrelated files remain in it, returns one of them.
+    /// unrelated files remain in it, moves `root` aside unless it is in use, and returns one of
+    /// those files.
     fn remove_directory(
         &self,
         rule: u32,
@@ -217,7 +218,7 @@ impl<'a> Outputs<'a> {
                 make_writable(&local_path(path));
             }
         }
-        let (command, mut other) = (self.makeflow.rules[rule as usize].command(), None);
+        let (command, mut unrelated) = (self.makeflow.rules[rule as usize].command(), None);
         for (path, metadata) in entries.into_iter().rev() {
             if owned.owns(&path) && metadata.is_dir() {
                 // Fails harmlessly if the directory contains other files.
@@ -226,7 +227,7 @@ impl<'a> Outputs<'a> {
                 fs::remove_file(local_path(&path))?;
             } else if !metadata.is_dir() {
                 is_in_use |= command.contains(&path);
-                other = Some(path);
+                unrelated = Some(path);
             }
         }
         let path = local_path(root);
@@ -235,7 +236,7 @@ impl<'a> Outputs<'a> {
         if is_owned && fs::remove_dir(&path).is_err() && !is_in_use && !aside_path(&path).exists() {
             fs::rename(&path, aside_path(&path))?;
         }
-        Ok(other.filter(|_| is_owned))
+        Ok(unrelated.filter(|_| is_owned))
     }
 
     /// Records that a rule is starting, and returns the lines to log.
@@ -361,7 +362,7 @@ impl<'a> Outputs<'a> {
     /// `rule`. This is false if files were there beforehand, or if another rule writes there.
     pub fn owns_everything_at(&self, rule: u32, name: &str) -> bool {
         let mut below = self
-            .makers()
+            .producers()
             .range(name..)
             .take_while(|(other, _)| other.starts_with(name));
         let is_owned = |owned: &Owned| match fs::symlink_metadata(local_path(name)) {
@@ -379,11 +380,11 @@ impl<'a> Outputs<'a> {
     pub fn has_unowned_files(&self, name: &str) -> bool {
         let name = plain_name(name);
         let mut outputs = directories_above(name).chain([name]).rev();
-        let output = outputs.find(|path| self.makers().contains_key(path));
+        let output = outputs.find(|path| self.producers().contains_key(path));
         let Some(owned) = output.and_then(|output| self.owned.get(&name_hash(output))) else {
             return output != Some(name);
         };
-        let entries = entries_below(name, |path| !self.makers().contains_key(path));
+        let entries = entries_below(name, |path| !self.producers().contains_key(path));
         output != Some(name) && !owned.owns(name)
             || entries.iter().any(|(path, _)| !owned.owns(path))
     }
@@ -415,14 +416,14 @@ impl<'a> Outputs<'a> {
     }
 
     fn other_producer(&self, rule: u32, path: &str) -> Option<u32> {
-        self.makers()
+        self.producers()
             .get(path)
             .copied()
             .filter(|producer| *producer != rule)
     }
 
-    fn makers(&self) -> &BTreeMap<&'a str, u32> {
-        self.makers.get_or_init(|| {
+    fn producers(&self) -> &BTreeMap<&'a str, u32> {
+        self.producers.get_or_init(|| {
             let rules = 0..u32::try_from(self.makeflow.rules.len()).unwrap_or(u32::MAX);
             rules
                 .flat_map(|rule| self.names(rule).map(move |name| (name, rule)))

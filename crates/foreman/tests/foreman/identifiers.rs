@@ -1,5 +1,5 @@
 //! Tests that a foreman is not confused when a master reuses a template id, or when one master
-//! process takes over from another (guarantee M11).
+//! process takes over from another (M11 in `docs/reference/guarantees.md`).
 //!
 //! A template holds the settings that several tasks share. An epoch is a number that rises each
 //! time a master starts, so that its messages can be told from those of an earlier process.
@@ -49,6 +49,7 @@ fn template_is_resent_to_workers_when_its_id_is_reused() {
         harness.tick();
     }
     harness.finish(worker, first(1), &[]);
+    // Pair each task that the worker received with the template that was last sent to the worker.
     let (mut current_category, mut runs) = (String::new(), Vec::new());
     for frame in harness.take_frames(worker) {
         if let Frame::Assign(assign) = frame {
@@ -70,7 +71,7 @@ fn template_is_resent_to_workers_when_its_id_is_reused() {
 fn only_a_more_recent_takeover_is_asked_to_raise_its_epoch() {
     // Process 1 connects with epoch 9000. Process 2 connects 10 s later with epoch 5000, and says
     // that it took over `age_s` seconds ago. If that was after process 1 connected, the foreman
-    // asks process 2 to raise its epoch past 9000. Otherwise the foreman closes the link.
+    // asks process 2 to raise its epoch to 9000 + `TAKE_OVER_EPOCHS`. Otherwise it closes the link.
     for (age_s, is_takeover_newer) in [(Some(5), true), (Some(20), false), (None, false)] {
         let mut harness = Harness::new();
         let process = |epoch, process| MasterProcess {

@@ -61,9 +61,9 @@ impl CheckedOptions {
         program: &str,
     ) -> Result<CheckedOptions, CallError> {
         options.check()?;
-        // A worker checks that it sees the user's file system by looking for a *marker* directory
-        // there. The marker must outlive this process, because tasks may still be queued when it
-        // exits.
+        // An `in_place` task runs in the user's directory. A worker verifies that it sees this
+        // directory by looking for a marker there. The marker must outlive this process, because
+        // tasks may still be queued when the process exits.
         let create_marker =
             || DirectoryMarker::create(MarkerLifetime::Queue).map(|(_, settings)| settings);
         let in_place = options.in_place.then(create_marker).transpose()?;
@@ -92,7 +92,7 @@ impl CheckedOptions {
         &self.template
     }
 
-    /// Adds the files that the options name to a task, and makes the paths of its outputs absolute.
+    /// Gives `task` the inputs and outputs from the options, and makes its output paths absolute.
     pub(super) fn add_files(&self, task: &mut NewTask) -> Result<(), CallError> {
         self.add_outputs(task)?;
         if self.options.in_place {
@@ -214,6 +214,7 @@ fn expand_patterns(task: &mut NewTask, excluded: &ExcludedPaths) -> Result<(), C
             | InputSource::Piece(..)
             | InputSource::Software(_) => String::new(),
         };
+        // The input `.` stands for every entry of the current directory.
         if is_current_dir(&text) && is_current_dir(&input.name) {
             let entries = list_current_dir(excluded)?.into_iter();
             task.inputs.extend(entries.map(|name| NewInput {

@@ -4,20 +4,18 @@
 //! reported it keeps the files. After a lost link or a restart, the child reports the result again.
 //! The writes are then repeated, which is safe because they are idempotent.
 //!
-//! ```text
-//!            bucket                     any answer          the site lacks the file
-//! Locate ────────────> WriteAtSource ──────────────> Write <───────────────────────> relay
-//!    └───────────────────────────────────────────────^  └──> stored, or failed
-//! ```
+//! Each output file goes through these steps:
 //!
-//! `Locate` asks the destination site what kind of storage it has. If that is an object storage
-//! bucket, the site that ran the task tries to write to it directly (`WriteAtSource`). `Write` asks
-//! the destination site to store the file. If that site lacks the file, the master *relays* it: it
-//! downloads the file and passes it on.
+//! - `Locate` asks the destination site whether its storage is a directory or an object storage
+//!   bucket. For a directory, the next step is `Write`.
+//! - `WriteAtSource` asks the site that ran the task to write to the bucket directly. `Write`
+//!   follows whether or not that succeeds.
+//! - `Write` asks the destination site to store the file, unless it is already in the bucket.
+//! - `Relay` is needed only if the destination site lacks the file's contents. The master downloads
+//!   the file in order to pass it on, and repeats `Write`.
 //!
-//! A result from the destination site begins at `Write`. The destination site always performs the
-//! last step: it either finds the object that another site wrote for it, or writes the object
-//! itself.
+//! A file begins at `Write` if its task ran at the destination site, or on a worker without a
+//! foreman.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,7 +44,7 @@ pub(crate) struct DataWrites {
     sites: BTreeMap<String, SiteWrites>,
     /// The task and the file index of each unanswered request, by request id (`ask` on the wire).
     pending_requests: BTreeMap<u64, (TaskId, usize)>,
-    /// The last sequence number used. Request ids and the ordering of results share this sequence.
+    /// A counter that numbers both the requests and the results (see `plan_writes`).
     last_sequence: u64,
     /// When `advance_writes` must run next. `Time(0)` means at once.
     next_request_at: Option<Time>,
@@ -254,8 +252,9 @@ impl Leases {
     }
 }
 
-/// Plans the writes of a result. Writes are ordered by the master's epoch, which grows with each
-/// restart, and then by `sequence`.
+/// Plans the writes of a result. `sequence` is the result's number since the master started. With
+/// the master's epoch, which grows at each restart, it tells a site which version of a file is
+/// newer.
 fn plan_writes(
     state: &DurableState,
     children: &ChildRegistry,

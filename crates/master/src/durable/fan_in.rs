@@ -21,7 +21,7 @@ pub(crate) struct FanIn {
     awaited: BTreeMap<RelPath, BTreeSet<usize>>,
     /// The names of the inputs that the task has received.
     received: BTreeSet<RelPath>,
-    /// The estimated size of the task's body, in bytes.
+    /// The cached `TaskBody::weight`, which is the body's estimated size in bytes.
     pub weight: usize,
 }
 
@@ -92,8 +92,7 @@ impl FanIn {
             }
             self.awaited.remove(*name);
         }
-        // Received inputs are stored in `body.progress`. Creating that struct also adds to the
-        // size.
+        // Received inputs are stored in `body.progress`, which has some weight even when empty.
         let is_progress_new = body.progress.is_none();
         let progress = body.progress.get_or_insert_default();
         self.weight += if is_progress_new {

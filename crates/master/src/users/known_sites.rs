@@ -27,8 +27,8 @@ pub(crate) fn forget_site(journal: &mut MasterJournal, site: String, out: &mut V
     }
 }
 
-/// Adds each known site that is missing from the sorted list `sites`, marked as silent. Removes
-/// lost sites that a user has told the master to forget.
+/// Adds each known site that is missing from the sorted list `sites` as lost, which means silent
+/// (disconnected) and without workers or tasks. Removes the lost sites that have been forgotten.
 pub(crate) fn add_lost_sites(state: &DurableState, sites: &mut Vec<SiteActivity>) {
     sites.retain(|activity| !activity.is_lost() || state.known_sites.contains(&activity.site));
     for name in &state.known_sites {

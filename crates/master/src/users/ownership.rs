@@ -1,5 +1,5 @@
-//! Task ownership and access checks. Records which invited user submitted each task, and restricts
-//! such users to their own tasks. All other tasks belong to the project's owner.
+//! Task ownership and access checks. Records which invited user submitted each task. All other
+//! tasks belong to the project's owner. Users with limited rights may act only on their own tasks.
 
 use std::collections::BTreeMap;
 
@@ -106,19 +106,20 @@ impl Submitters {
 /// A connected user and their permissions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Person {
-    /// The user's name, or `None` for the federation's owner.
+    /// The user's name, or `None` for the owner.
     pub name: Option<String>,
     /// Whether the person may only act on their own tasks.
     pub is_limited: bool,
-    /// Whether the person is a deputy, who may treat the project owner's results as their own.
+    /// Whether this is a deputy: an account that runs a standby master and has the owner's rights.
     pub is_deputy: bool,
 }
 
 impl Person {
     /// Derives the person and their permissions from a peer's identity.
     pub(crate) fn of(peer: &Peer) -> Person {
-        // For a user, `peer.site` names a group, such as `PEOPLE` or `DEPUTIES`, instead of a site.
-        // Only `Role::User` has full rights. The owner has that role and is in neither group.
+        // People belong to no site, so `peer.site` holds the kind of account instead: `PEOPLE` for
+        // invited users and `DEPUTIES` for deputies. Any other peer with `Role::User`, the role
+        // with full rights, is the owner.
         let is_deputy = peer.role == Role::User && peer.site == DEPUTIES;
         Person {
             name: (peer.site == PEOPLE || is_deputy || peer.role != Role::User)
@@ -139,9 +140,9 @@ pub(crate) fn check_read_access(
         return Ok(());
     };
     let tasks = submit.templates().flat_map(|(_, tasks)| tasks);
-    // An amendment replaces the inputs of a failed task. Amendments to other people's tasks are
-    // ignored later, so skip them instead of refusing the submit. An honest client sends one if its
-    // task was lost when the master was restored from a backup.
+    // An amendment replaces the inputs of a failed task. The master ignores an amendment to another
+    // person's task, so it needs no check. It is not refused, because an honest client can send
+    // one: a master that was restored from a backup may no longer know the client's task.
     let has_effect = |index: usize| {
         submit
             .amends

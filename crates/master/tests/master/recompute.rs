@@ -2,10 +2,10 @@
 //! tasks. In most tests, task 1 produced the file, task 2 reads it, and task 3 is the master's
 //! rerun of task 1.
 //!
-//! `Harness::with_output` starts with the file `SITE_OUTPUT` at the foreman "f2" (`holder`).
-//! `offer(holder, 0)` takes that site's cores away, so that the reader runs at the other site.
-//! `request_missing` asks the master for the file, which its own store lacks. `SITE_OUTPUT + 1` is
-//! a file with different contents.
+//! The file is `SITE_OUTPUT`, and `SITE_OUTPUT + 1` is a file with different contents.
+//! `Harness::with_output` starts with the file at the foreman "f2" (`holder`).
+//!
+//! The prefix `m14_` refers to a guarantee in `docs/reference/guarantees.md`.
 
 use muster_master::MasterEvent;
 use muster_proto::limits::{FOREMAN_GRACE, SESSIONS_MAX, SITE_OUTPUT_GRACE, UNNEEDED_GRACE};
@@ -21,9 +21,11 @@ use crate::site_outputs::{SITE_OUTPUT, retentions};
 /// second foreman, and the attempt that recomputes the output there.
 fn master_with_lost_output() -> (Harness, LinkId, (TaskId, AttemptNo)) {
     let (mut harness, holder, other_site) = Harness::with_output();
+    // The holder offers no cores, so the reader runs at the other site.
     harness.offer(holder, 0);
     harness.submit_site_output_reader();
     let reader = harness.take_assigned(other_site)[0];
+    // The master is asked for the file and tries to fetch it, but the holder no longer has it.
     harness.request_missing();
     harness.finish_fetch(holder, SITE_OUTPUT, FetchResult::Absent);
     harness.fail_without_input(other_site, reader);
@@ -52,6 +54,7 @@ fn a_lost_site_output_is_recomputed_before_the_task_that_needs_it_runs() {
         [(TaskId(2), attempt_no(1, 2))]
     );
     harness.succeed(other_site, (TaskId(2), attempt_no(1, 2)));
+    // Only the reader's outcome is undelivered. The recomputation counts as delivered.
     let counts = harness.counts();
     assert_eq!(
         (counts.submitted, counts.delivered, counts.undelivered),
@@ -64,6 +67,7 @@ fn a_recomputation_survives_a_restart() {
     let (harness, _, _) = master_with_lost_output();
     let mut harness = harness.restart();
     let other_site = harness.add_foreman("f1");
+    // Let the restarted master's wait for its former foremen expire.
     harness.advance(Span::secs(61));
     let reader = harness.take_assigned(other_site)[0];
     harness.fail_without_input(other_site, reader);
@@ -170,6 +174,7 @@ fn a_disconnected_site_is_awaited_as_long_as_recomputing_would_take() {
     harness.submit_site_output_reader();
     let reader = harness.take_assigned(other_site)[0];
     harness.fail_without_input(other_site, reader);
+    // The producer ran only briefly, so the minimum wait of `FOREMAN_GRACE` applies.
     harness.advance(Span(FOREMAN_GRACE.0 - 1));
     assert_eq!(harness.take_assigned(other_site), []);
     harness.advance(Span(1));
@@ -243,6 +248,8 @@ fn a_late_result_that_passes_on_the_awaited_input_leaves_no_lease() {
     let reader = harness.take_assigned(other_site)[0];
     harness.fail_without_input(other_site, reader);
 
+    // The same attempt now reports success, and its output is the very file that it was waiting
+    // for.
     harness.finish(other_site, reader, &[SITE_OUTPUT]);
 
     assert_eq!(

@@ -1,5 +1,8 @@
-//! Connects a foreman to the catalog. The catalog's address is either configured at startup, or
-//! announced later by a parent (a master or foreman from which this foreman takes tasks).
+//! Connects a foreman to the catalog, the directory service in which it registers and finds
+//! masters.
+//!
+//! The catalog's address is either configured at startup, or announced later by a parent (a master
+//! or foreman from which this foreman takes tasks).
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -24,13 +27,13 @@ pub(super) struct ForemanDiscovery {
     stop: oneshot::Sender<()>,
 }
 
-/// The channels between the catalog task and the foreman's driver.
+/// The channels between the catalog task and the foreman's driver (its event loop).
 pub(super) struct CatalogChannels {
     /// The configured parents, and the parents found in the catalog.
     pub parents: Parents,
     /// Updates the registration as the workers change.
     pub observer: Option<Observer<Foreman>>,
-    /// The project weights stored in the catalog.
+    /// The projects' fair-share weights, as stored in the catalog.
     pub weights: watch::Receiver<KnownItems>,
 }
 

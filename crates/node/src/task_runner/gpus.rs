@@ -26,8 +26,8 @@ const NO_DEVICE: [&str; 4] = ["", "-1", "NoDevFiles", "10000"];
 pub struct Gpus {
     /// The environment variables that select GPUs, each with its names for the devices.
     variables: Vec<(&'static str, Vec<String>)>,
-    /// The variables of `RELATIVE_TO_ROCR` that the worker inherited. For a task with two GPUs,
-    /// each is set to `0,1`.
+    /// The variables of `RELATIVE_TO_ROCR` that the worker inherited. They count from zero, so a
+    /// task with `ROCR_VISIBLE_DEVICES=5,6` gets `0,1` in each of them.
     relative_variables: Vec<&'static str>,
 }
 
@@ -35,8 +35,8 @@ impl Gpus {
     /// Finds the GPUs that this process may use: its batch job's GPUs, or else all GPUs of the
     /// host.
     ///
-    /// `requested` is the number that the user asked for, if any. It cannot exceed the job's
-    /// allocation.
+    /// `grant` is what the batch system has allocated. `requested` is the number of GPUs that the
+    /// user asked for, if any. If the job names its devices, the worker gets no more than those.
     pub fn detect(grant: &Grant, requested: Option<u32>) -> Gpus {
         let dev_dir = Path::new("/dev");
         let all = Gpus::discover(&variable, dev_dir, None);
@@ -63,6 +63,7 @@ impl Gpus {
         }
         let visible = Gpus::visible(grant);
         let own_indices = grant.gpu_range(visible.count());
+        // The user asked for more than this worker's share of the node's GPUs.
         if requested > Some(own_indices.len() as u32) {
             return Gpus::discover(&variable, dev_dir, requested);
         }
@@ -137,18 +138,17 @@ impl Gpus {
         dev_dir: &Path,
         requested: Option<u32>,
     ) -> Gpus {
-        let (nvidia_count, has_amd) = (
+        let (nvidia_count, has_amd_driver) = (
             count_devices(dev_dir, "nvidia"),
             dev_dir.join("kfd").exists(),
         );
-        // Whether `nvidia-smi` is in `PATH`.
-        let has_nvidia_program = || {
+        let has_nvidia_smi = || {
             std::env::split_paths(&variable("PATH").unwrap_or_default())
                 .any(|dir| dir.join("nvidia-smi").exists())
         };
-        // `kfd` is AMD's driver. `ROCR` alone proves little, because NVIDIA hosts may set it too.
+        // A set `ROCR` variable does not prove an AMD host, because NVIDIA hosts may set it too.
         let is_amd =
-            nvidia_count == 0 && (has_amd || variable(ROCR).is_some() && !has_nvidia_program());
+            nvidia_count == 0 && (has_amd_driver || variable(ROCR).is_some() && !has_nvidia_smi());
         let mut gpus = Gpus::from_variables(variable, is_amd);
         if let Some(listed_count) = gpus
             .variables
@@ -224,8 +224,7 @@ impl Gpus {
         first.map_or(0, |(_, names)| names.len() as u32)
     }
 
-    /// Returns the environment variables that restrict a program to the GPUs at the indices
-    /// `indices`.
+    /// Returns the environment variables that restrict a program to the GPUs at `indices`.
     pub(super) fn environment(&self, indices: &[u32]) -> Vec<(&'static str, String)> {
         if indices.is_empty() {
             return Vec::new();

@@ -1,16 +1,14 @@
-//! The scheduler's model of one child (worker or foreman): its slots, and which of its leases are
-//! running.
+//! The scheduler's model of one child (worker or foreman) and of the tasks leased to it.
 //!
-//! A shape is one worker's cores, memory, disk and GPUs. Counted resources are named quantities,
-//! such as licences. A class is a group of tasks with equal requirements, identified by a `u32`. A
-//! lease is a task that has been handed to the child.
+//! A child offers *shapes*: the cores, memory, disk and GPUs of each of its workers. Tasks with
+//! equal requirements form a *class*, identified by a `u32`. For example, a child with one 8-core
+//! shape has four *slots* for a class of 2-core tasks.
 //!
-//! Every lease is either **running** or **prefetched**. As many leases count as running as fit the
-//! child's shapes at the same time. The other leases are prefetched: they wait at the child, which
-//! saves a round trip whenever a task finishes.
+//! If that child holds six leases of the class, four count as **running**. The other two are
+//! **prefetched**: they wait at the child, which saves a round trip whenever a task finishes.
 //!
 //! When a slot becomes free, the child starts a prefetched task without asking. The scheduler
-//! mirrors this by counting a prefetched lease as running, preferably a lease of the same class.
+//! mirrors this by counting a prefetched lease as running.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::BuildHasher as _;
@@ -100,10 +98,9 @@ impl ClassLeases {
     /// Updates the overhead when a lease ends. For example, if the probe was leased 12 s ago and
     /// its task ran for 10 s, a sample of 2 s is averaged into the estimate.
     ///
-    /// The estimate also shrinks a little whenever another long task ends. Otherwise an estimate
-    /// that is too high would never be corrected: it prefetches so many tasks that no slot is ever
-    /// free, and a probe needs a free slot. Long tasks are prefetched only to hide the overhead, so
-    /// a shrinking estimate prefetches fewer of them, until a slot is free and a new probe starts.
+    /// The estimate also shrinks a little when any other task ends after at least `PREFETCH_MAX`.
+    /// Otherwise an estimate that is too high would never be corrected: it causes so much
+    /// prefetching that no slot is ever free, and a new probe needs a free slot.
     pub fn end_probe(&mut self, task: u32, now: Time, run_time: Option<Span>) {
         if let Some((_, since)) = self.probe.take_if(|(probe, _)| *probe == task)
             && let Some(run_time) = run_time
@@ -179,7 +176,8 @@ pub(super) struct Child {
     total: ResourceSum,
     /// The resources that the running leases occupy.
     used: Occupancy,
-    /// The kinds of workers that have counted resources, each with its number of workers.
+    /// The kinds of workers that have counted resources (named quantities, such as licences), each
+    /// with its number of workers.
     pub counted_workers: Vec<(CountedWorker, u32)>,
     /// The total counted resources of `counted_workers`.
     counted_total: Counted,
@@ -195,9 +193,8 @@ pub(super) struct Child {
     /// Run times at this child, by category.
     pub run_times: SmallMap<u32, RunTimes>,
     pub files: AssumedFiles,
-    /// The input files that a foreman used most recently. Each task that ends there adds the digest
-    /// prefix of its largest input, which stays until the task's slot is refilled. Empty for a
-    /// worker.
+    /// The `file_prefix` of the largest input of each task that recently ended at a foreman. The
+    /// scheduler prefers to send tasks with these inputs, because a newly idle worker has them.
     pub ended_task_inputs: VecDeque<u64>,
     /// Classes that the child must not run even if they fit. Either the child has refused the
     /// class, the class excludes the child by name, or the class's tasks keep failing on the child.
@@ -374,8 +371,8 @@ impl Child {
         } else {
             PREFETCH_MAX
         };
-        // Fill the part of the time window that other classes leave, and add tasks to cover the
-        // overhead. Then apply the per-slot cap and the child's share of the queue.
+        // Prefetch at most `window` of work across all classes, plus tasks to cover the overhead.
+        // Then apply the per-slot cap and the child's share of the queue.
         let limit = tasks_in(window - other_classes_time, mean)
             .saturating_add(overhead_tasks.min(slots))
             .min(slots * u64::from(PREFETCH_PER_SLOT_MAX))
@@ -437,7 +434,7 @@ impl Child {
         self.used.subtract(request);
         if has_successor && self.next_classes.front() == Some(&class) && self.has_room_for(request)
         {
-            // The common case: the next lease has the same class, so the running totals do not change.
+            // Usually the next lease has the same class, so the running totals do not change.
             self.next_classes.pop_front();
             self.remove_prefetched(class);
             self.used.add(request);

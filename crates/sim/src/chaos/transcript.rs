@@ -1,4 +1,4 @@
-//! Records a readable event transcript for debugging a failed chaos seed.
+//! Records a readable transcript of a chaos run (a simulation with random faults), for debugging.
 //!
 //! The transcript follows a few selected tasks, normally those involved in the failure. Each line
 //! has the virtual time in seconds and an event. Actors (simulated processes) appear as numbers.

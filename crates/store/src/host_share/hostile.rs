@@ -1,14 +1,14 @@
 //! Tests that file sharing between a host's stores is safe against malicious entries, such as
 //! symbolic links and pipes.
 //!
-//! `copy_or_claim` copies a file from another registered store. If no store has the file, it takes
-//! a claim, a lock file that grants the right to fetch the file. A worker's store is registered by
-//! a symbolic link named `copies-NAME`.
+//! Each worker registers its store with a symbolic link, `copies-NAME`, in a shared registry
+//! directory. `copy_or_claim` copies a file from a registered store. If no store has the file, it
+//! creates a *claim* in the registry: a lock file that grants the right to fetch the file.
 //!
-//! The tests plant malicious entries among the registrations, in other stores, and in place of
-//! claim files. The links point into an unrelated directory, called the protected tree, which must
-//! stay unchanged. That directory contains the file `precious` and the FIFO `pipe`.
-//! `crates/testkit/hostile-cases.md` lists the cases.
+//! The tests plant malicious entries in place of registrations, stored files and claims. Most must
+//! simply be ignored or replaced, so the usual result is `Claimed`. Malicious links point into a
+//! `ProtectedTree`, an unrelated directory with the file `precious` and the FIFO `pipe`, which must
+//! stay unchanged. `crates/testkit/hostile-cases.md` lists the cases.
 
 use std::os::unix::fs::{PermissionsExt, symlink};
 
@@ -232,6 +232,7 @@ fn stored_file_cases() -> Vec<Case> {
                     std::os::unix::fs::chown(path, Some(12_345), Some(12_345)).unwrap();
                 })
             },
+            // The contents are correct, so the file's owner does not matter.
             LookupResult::Stored,
         ),
     ]

@@ -32,8 +32,7 @@ use crate::runtime::ThreadPool;
 pub(super) struct CertificateService {
     credentials: Credentials,
     connection_permits: Semaphore,
-    /// Limits concurrent requests. The queue is FIFO, so a peer gains nothing by repeating a
-    /// request.
+    /// Limits concurrent requests. Waiting requests are served in order of arrival.
     request_permits: Semaphore,
     /// Limits how many trust lists are received concurrently.
     trust_list_permits: Semaphore,
@@ -115,9 +114,9 @@ impl CertificateService {
             let Ok(Some(long_poll_time)) = timeout(TRANSFER_TIMEOUT, response).await else {
                 return Some(());
             };
-            // A trust query is a long poll. First allow time to deliver the reply. Then keep the
-            // connection open until the list changes or `long_poll_time` expires. Closing the connection
-            // tells the peer to ask again.
+            // The reply has been sent, but the connection stays open as a long poll: closing it
+            // tells the peer to ask again. Allow time for the reply to arrive, and then close when
+            // the list changes or `long_poll_time` expires.
             if timeout(SHORT_REPLY_TIMEOUT, connection.closed())
                 .await
                 .is_err()

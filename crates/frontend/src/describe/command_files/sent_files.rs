@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use muster_proto::os_text;
 use serde::{Deserialize, Serialize};
 
-/// A set of uploaded paths, both local paths and their names in the task's sandbox. A directory
-/// includes everything below it.
+/// The paths that are sent with a task. Each file is listed both by its local path and by its name
+/// in the task's sandbox. A directory includes everything below it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SentFiles(BTreeSet<String>);
 
@@ -62,7 +62,7 @@ impl<T: AsRef<str>> FromIterator<T> for SentFiles {
     }
 }
 
-/// Removes `.` components, repeated and trailing slashes, and unnecessary escapes from a path.
+/// Removes `.` components, repeated and trailing slashes, and unnecessary `os_text` escapes.
 pub(crate) fn normalize(path: &str) -> String {
     let parts = path.split('/').filter(|part| !matches!(*part, "" | "."));
     let root = if path.starts_with('/') { "/" } else { "" };

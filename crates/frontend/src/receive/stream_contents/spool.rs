@@ -1,7 +1,8 @@
-//! Stores long stdout and stderr contents in the *spool*, one anonymous temporary file per process.
+//! Stores the long stdout and stderr streams of many tasks in a shared anonymous temporary file,
+//! the *spool*. This saves file descriptors, and leaves nothing on disk if the process is killed.
 //!
-//! The streams share one file descriptor, and nothing stays on disk if the process is killed.
-//! Dropping a stream frees its disk blocks, and dropping the last one closes the file.
+//! Dropping a stream frees its disk blocks, and dropping a spool's last stream closes the file. A
+//! new spool is started when the current spool is full, and in a forked child.
 
 use std::fs::File;
 use std::io::{self, Read, Write};

@@ -1,5 +1,5 @@
-//! Starts or connects to the federation that executes a `muster run`. It is either embedded
-//! (temporary daemons on this host), spread over a batch job's nodes, or already running.
+//! Starts or connects to the federation (a master, its foremen and their workers) that executes a
+//! `muster run`.
 
 use muster_frontend::describe::ensemble::Ensemble;
 use muster_frontend::describe::sandbox_path::local_path;
@@ -25,7 +25,9 @@ use crate::output::print_warnings;
 
 /// The federation that runs the tasks.
 pub enum Backend {
+    /// Temporary daemons on this host.
     Embedded(EmbeddedFederation),
+    /// A temporary master on this host, with workers on all nodes of the current batch job.
     AllNodes(EmbeddedFederation, Box<NodeWorkers>),
     RunningMaster(Client),
 }
@@ -55,9 +57,9 @@ impl RunArgs {
         let plan = self.plan_federation(run_plan.ensemble_mut())?;
         let slots = (plan.workers * plan.cores_per_worker).saturating_mul(1_000)
             / run_plan.ensemble.resources().cores_milli.max(1);
-        // Store in the run's record how many tasks may be in progress at once. With several
-        // workers, store twice the number of slots: each worker prefetches tasks, so a later task
-        // can start before an earlier task that is queued at another worker.
+        // If this run is killed, a resumed run assumes that the first `own_slots` unfinished tasks
+        // had started. Double the number for several workers, because each worker has its own
+        // queue, so tasks can start out of order.
         run_plan.start.own_slots = slots.max(1).saturating_mul(plan.workers.min(2));
         let plan = FederationPlan {
             is_pinned: self.pin,
@@ -94,9 +96,9 @@ impl RunArgs {
         Ok(Backend::AllNodes(federation, Box::new(workers)))
     }
 
-    /// Returns where results are written. With one local site, files bypass the file caches. With
-    /// several local sites, files are transferred normally, because that setup is meant for
-    /// experiments.
+    /// Returns where results are written. An embedded federation may bypass its file caches,
+    /// because everything runs on this host. It does not if `--sites` asks for several sites, which
+    /// is meant for trying out a distributed setup.
     pub(super) fn result_places(
         &self,
         ensemble: &mut Ensemble,
@@ -110,9 +112,9 @@ impl RunArgs {
 
     /// Adapts the task settings to `--all-nodes`.
     ///
-    /// In a local run, the workers' sizes enforce `--jobs`, and the workers inherit this command's
-    /// environment. Neither holds on other nodes. The limit is therefore added to the tasks, and so
-    /// is the environment if `--in-place` is given.
+    /// Local workers are sized to run only `--jobs` tasks at once, and inherit this command's
+    /// environment. Workers on other nodes do neither. The task settings therefore carry the
+    /// `--jobs` limit and, with `--in-place`, the environment.
     pub(super) fn adapt_to_nodes(&self, settings: &mut Template) {
         settings.running_max = self.tasks.jobs.or(self.tasks.array_limit());
         if self.tasks.in_place {
