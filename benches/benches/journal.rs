@@ -15,10 +15,10 @@ const LIMITS: Limits = Limits {
 
 fn main() -> Result<()> {
     println!("{:<10} {:>12} {:>12}", "batch", "records/s", "commits/s");
-    for (batch, commits) in [(1, 200), (100, 100), (1_000, 50)] {
+    for (records_per_commit, commits) in [(1, 200), (100, 100), (1_000, 50)] {
         let elapsed = shortest(open, |(dir, mut journal)| {
             for _ in 0..commits {
-                for _ in 0..batch {
+                for _ in 0..records_per_commit {
                     journal.append(&[7; RECORD_BYTES]);
                 }
                 journal.commit()?;
@@ -26,9 +26,11 @@ fn main() -> Result<()> {
             Ok((dir, journal))
         })?;
         let ns_per_commit = ns_each(elapsed, commits);
-        let (records_per_s, commits_per_s) =
-            (1e9 / ns_per_commit * batch as f64, 1e9 / ns_per_commit);
-        println!("{batch:<10} {records_per_s:>12.0} {commits_per_s:>12.0}");
+        let (records_per_s, commits_per_s) = (
+            1e9 / ns_per_commit * records_per_commit as f64,
+            1e9 / ns_per_commit,
+        );
+        println!("{records_per_commit:<10} {records_per_s:>12.0} {commits_per_s:>12.0}");
     }
     Ok(())
 }

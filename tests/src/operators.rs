@@ -47,6 +47,7 @@ fn joining_again_adds_a_role_unless_replace_is_given() {
         LONG,
     );
 
+    // `submit` prints the task's id, followed by its output.
     assert_eq!(result.ended_with(0).stdout, "1\nhere\n");
     fixture
         .run(
@@ -67,7 +68,7 @@ fn joining_again_adds_a_role_unless_replace_is_given() {
     );
     fixture.write("token", invited.ended_with(0).stdout);
     let replaced = fixture.run(format!("join {keys} --token-file token --replace"), SOON);
-    // Without `--replace`, `join` lists the roles that the host keeps after "It stays".
+    // `join` prints "It stays ..." if the host keeps earlier roles. `--replace` drops them.
     assert!(!replaced.ended_with(0).stdout.contains("It stays"));
 }
 
@@ -144,6 +145,7 @@ fn site_drain_covers_all_projects_and_lost_sites_can_be_forgotten() {
                 .contains("have refused the task")
         });
     }
+    // A project's owner cannot undo a drain that the site has ordered.
     let by_owner = run("undrain --project p node7").ended_with(0).stderr;
     assert!(
         by_owner.contains("the site nd has drained node7"),
@@ -161,6 +163,7 @@ fn site_drain_covers_all_projects_and_lost_sites_can_be_forgotten() {
     until_true("the site is lost", LONG, is_lost);
     masters[0].kill_and_start();
     until_true("the restarted master shows the lost site", LONG, is_lost);
+    // The network check fails until the lost site is forgotten.
     run("net check --all --project p").ended_with(1);
     run("site forget --project p nd").ended_with(0);
     assert!(!is_lost());

@@ -75,6 +75,8 @@ fn paths_and_names_of_inputs_may_contain_equals_signs() {
     fixture.write("lr=1/conf", "abc");
     fixture.write("lr", "another file");
     fs::copy("/bin/cat", fixture.work().join("lr=1/cat")).unwrap();
+    // `=` also separates a local path from its name in the sandbox. `lr=1/conf` must not be read as
+    // the file `lr` under the name `1/conf`.
     for (line, expected) in [
         ("--input lr={}/conf -- sh -c 'cat */conf'", "abc"),
         ("--input lr={}/conf=n={} -- cat n={}", "abc"),
@@ -115,8 +117,10 @@ fn symlink_to_a_non_output_directory_is_copied() {
 #[test]
 fn a_step_that_reads_the_output_of_a_failed_task_is_warned() {
     let fixture = Fixture::new();
-    let warns = |line: &str, code: i32| {
-        let result = fixture.run(format!("run -q {line}"), SOON).ended_with(code);
+    let warns = |line: &str, exit_status: i32| {
+        let result = fixture
+            .run(format!("run -q {line}"), SOON)
+            .ended_with(exit_status);
         result
             .stderr
             .contains("1 input of this command, such as \"out/b\"")
@@ -127,7 +131,7 @@ fn a_step_that_reads_the_output_of_a_failed_task_is_warned() {
             sh(&format!("echo part > out/{{}}; {final_command}"))
         )
     };
-    // Task `b` fails and leaves a partial `out/b`. The last argument is the expected exit status.
+    // Task `b` fails and leaves a partial `out/b`.
     assert!(!warns(&first_step("test {} = a"), 1));
 
     for line in [
@@ -138,6 +142,7 @@ fn a_step_that_reads_the_output_of_a_failed_task_is_warned() {
         assert!(warns(line, 0), "{line}");
     }
     assert!(!warns("cat {} ::: out/a", 0));
+    // Once task `b` has succeeded, reading `out/b` causes no warning.
     assert!(!warns(&first_step("true"), 0));
     assert!(!warns("cat {} ::: out/a out/b", 0));
 }
@@ -153,11 +158,17 @@ fn after_each_with_a_shorter_list_takes_files_from_their_producer() {
     );
     fixture.run(first_step, SOON).ended_with(0);
 
-    let second = fixture
+    // By position, the only task follows task `a`. It must still get `b.mid` from task `b`, instead
+    // of the old local file.
+    let second_step = fixture
         .run("submit --after-each last cat {} ::: b.mid", SOON)
         .ended_with(0);
 
-    assert!(second.stderr.contains("names 2 tasks, and this step has 1"));
+    assert!(
+        second_step
+            .stderr
+            .contains("names 2 tasks, and this step has 1")
+    );
     let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
     assert_eq!(
         fixture.run("wait all", SOON).ended_with(0).stdout,

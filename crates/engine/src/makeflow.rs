@@ -77,7 +77,8 @@ pub struct MakeflowOptions {
     pub wrapper_outputs: Vec<String>,
     /// Whether workers run rules directly in the current directory instead of in a sandbox.
     pub in_place: bool,
-    /// Whether Muster was invoked as `makeflow`, and therefore uses Makeflow's defaults.
+    /// Whether Muster was invoked under the original tool's name, `makeflow`, and therefore uses
+    /// Makeflow's defaults.
     pub has_original_name: bool,
     /// Whether an empty output fails its rule.
     pub refuses_empty_outputs: bool,
@@ -136,8 +137,8 @@ fn describe_missing(files: &[(String, String)]) -> String {
 /// Fails if the workflow is invalid, a source file is missing, or the master cannot be reached.
 pub fn run(options: &MakeflowOptions, reporter: &dyn Reporter) -> Result<ExitCode, CommandError> {
     let (mut makeflow, graph) = read_workflow(&options.file, &options.language, &options.log)?;
-    // Record what the rules' results depend on outside the workflow file, so that they rerun if it
-    // changes: the wrappers and, if a rule of another workflow started this run, that rule.
+    // Rules must also rerun when their context outside the workflow file changes. The context
+    // consists of the wrappers and, in a nested workflow, the parent's rule that started this run.
     makeflow.context = RuleContext {
         texts: Vec::from_iter(
             options

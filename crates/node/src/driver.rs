@@ -1,7 +1,8 @@
 //! Runs a state machine against real links, disks and processes.
 //!
 //! ```text
-//! frames, transfers, timers, journal ──inputs──> state machine ──outputs──> frames, records, fetches, local effects
+//! frames, transfers, ──inputs──> state machine ──outputs──> frames, journal records,
+//! timers, journal                                           fetches, local effects
 //! ```
 //!
 //! [`run`] owns the state machine and runs its event loop, whose iterations are called turns. Each
@@ -10,12 +11,14 @@
 //! frames. Slow work (disks, transfers, handshakes, processes) runs in other async tasks and
 //! threads, whose results arrive as inputs, so a turn never blocks.
 //!
-//! Every queue is bounded. While the machine is behind, link readers pause, and a peer that does
-//! not read is disconnected. `link_task` runs links, `link_table` tracks them, `journal_writer`
-//! owns the journal's thread, and [`muster_transfer`] moves files.
+//! Every queue is bounded. If the state machine falls behind, the driver pauses reading from links.
+//! If a peer stops reading, the driver disconnects it.
 //!
-//! State machines define what messages mean. Effects that only one role has are performed by its
-//! [`LocalEffects`].
+//! `link_task` runs links, `link_table` tracks them, `journal_writer` owns the journal's thread,
+//! and [`muster_transfer`] moves files.
+//!
+//! Masters, foremen and workers share this driver. An effect that only one of these roles has, such
+//! as starting a task's process, is performed by that role's [`LocalEffects`].
 
 use std::collections::BTreeSet;
 use std::io;
@@ -94,7 +97,7 @@ pub struct DriverConfig<M, L, H> {
     pub drain_timeout: fn(&M) -> Duration,
 }
 
-/// The state that a master's driver shares with the async tasks that mirror and back up the master.
+/// Connects a master's driver to the async tasks that copy its state to a standby or a backup.
 #[derive(Clone, Debug)]
 pub struct Copies {
     /// Receives each new journal record, and holds back acknowledgements until the standby has the
@@ -176,7 +179,7 @@ impl Parents {
     }
 }
 
-/// A configured address, and what it resolved to at startup.
+/// An address as the user gave it, and what it resolved to at startup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GivenAddress {
     /// `HOST:PORT`.

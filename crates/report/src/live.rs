@@ -47,7 +47,7 @@ pub struct LiveProject {
     pub commands: BTreeMap<TaskId, String>,
     /// The error of the last request, if the master does not answer.
     pub last_error: Option<String>,
-    /// Notes that appear in the full status but not in the overview.
+    /// The sites' notes, that is, the notes in the full status that the overview lacks.
     site_notes: Vec<Sentence<Note>>,
 }
 
@@ -118,7 +118,8 @@ impl LiveProject {
         self.notes().filter_map(Sentence::problem)
     }
 
-    /// Returns the problems, followed by the other notes about delays.
+    /// Returns all notes except the `share_notes`, with problems first. Adds a note if the number
+    /// of running tasks is only an estimate.
     pub fn warnings(&self) -> impl Iterator<Item = Sentence<Note>> {
         let is_estimate = self.phases().running > 0 && self.overview.status.is_estimate();
         let others = self
@@ -147,7 +148,8 @@ impl LiveProject {
     }
 
     /// Returns the polling interval for the full status. Each poll causes a packet on every link of
-    /// every site, so the interval grows with the square of the number of links.
+    /// every site, so large federations are polled less often. The interval is proportional to the
+    /// square of the number of links, within fixed bounds.
     pub fn status_interval(&self) -> Duration {
         let site_link_counts = self.status.sites.iter().map(|site| site.below);
         let links = site_link_counts.fold(self.status.links.len() as u64, u64::saturating_add);

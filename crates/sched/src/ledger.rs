@@ -48,13 +48,13 @@ impl Ledger {
         }
     }
 
-    /// Charges an attempt. Short attempts are batched, but a long attempt is journaled immediately,
-    /// so that a crash loses little usage.
+    /// Charges an attempt. Short attempts are collected into one journal record, but a long attempt
+    /// is journaled immediately, so that a crash loses little usage.
     pub fn add_attempt(&mut self, now: Time, attempt: &SiteTask) {
-        let due = if attempt.wall >= BATCH_DELAY {
+        let due = if attempt.wall >= JOURNAL_DELAY {
             now
         } else {
-            now + BATCH_DELAY
+            now + JOURNAL_DELAY
         };
         self.add(due, self.account_of(attempt), attempt.usage());
     }
@@ -91,15 +91,15 @@ impl Ledger {
         Some(increase)
     }
 
-    /// Returns the charges that are not in the table yet.
+    /// Returns the charges that have not been journaled yet.
     pub fn pending(&self) -> impl Iterator<Item = (&UsageAccount, Usage)> {
         self.pending
             .iter()
             .map(|(account, usage)| (account, *usage))
     }
 
-    /// Removes the pending charges if they are due by `due_by`, and returns the rows to journal. Each
-    /// row is an account's new total for the hour that contains the wall-clock time `now_ms`.
+    /// Removes the pending charges if they are due by `due_by`, and returns the rows to journal.
+    /// Each row is an account's new total for the hour that contains the wall-clock time `now_ms`.
     pub fn take_rows(&mut self, due_by: Time, now_ms: u64, table: &UsageTable) -> Vec<UsageRow> {
         if self.due.take_if(|due| *due <= due_by).is_none() {
             return Vec::new();
@@ -131,6 +131,6 @@ impl Ledger {
     }
 }
 
-/// How long short attempts are batched into one journal record.
-const BATCH_DELAY: Span = Span::secs(1);
+/// How long short attempts are collected into one journal record.
+const JOURNAL_DELAY: Span = Span::secs(1);
 const JOB_CHARGE_INTERVAL: Span = Span::secs(60);

@@ -1,7 +1,8 @@
-//! Measures transfers between two processes over a simulated network, for development.
+//! Measures transfers between a sender and a receiver over a simulated network, for development.
 //!
-//! Both sides use the same endpoints, streams and stores as the daemons. Two baselines, a bare QUIC
-//! connection and TCP with TLS, separate Muster's overhead from the transport's.
+//! Both sides run in this process, with the daemons' code for endpoints, streams and stores. A UDP
+//! proxy between them simulates the network. Two baselines, a bare QUIC connection and TCP with
+//! TLS, separate Muster's overhead from the transport's.
 
 mod baseline;
 mod udp_proxy;
@@ -91,8 +92,8 @@ pub fn measure_transfer(
     transfer(conditions, sender_store, receiver_store, &wanted)
 }
 
-/// Measures a transfer between two processes that share files on one host. They are connected, but
-/// no file data is sent over the connection.
+/// Measures a transfer between two stores that share files on one host. The sides are connected,
+/// but no file data is sent over the connection.
 ///
 /// # Errors
 /// See [`BenchError`].
@@ -152,6 +153,7 @@ impl Stopwatch {
         }
     }
 
+    /// Returns the times so far. Assumes a constant rate, and leaves the network fields at zero.
     fn elapsed(&self) -> Measurement {
         let seconds = self.clock.now().since(Time(0)).as_secs_f64();
         Measurement {
@@ -274,8 +276,8 @@ async fn fetch_all(
     missing
 }
 
-/// Connects a server and a client on separate threads, and times `run_client`. `serve_link` serves each accepted
-/// link.
+/// Connects a server and a client on separate threads, and times `run_client`, which receives
+/// `bytes` bytes. `serve_link` serves each accepted link.
 fn measure_between<F: Future<Output = ()> + Send + 'static>(
     conditions: Option<NetworkConditions>,
     bytes: u64,

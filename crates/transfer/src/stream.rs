@@ -28,7 +28,7 @@ pub enum TransferError {
     Protocol,
 }
 
-/// The reason why a transfer is aborted. The numbers are part of the protocol.
+/// The reason why one side refuses to continue a transfer. The numbers are part of the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[repr(u32)]
 pub enum RefusalReason {
@@ -100,7 +100,7 @@ pub async fn read_length(stream: &mut impl Source) -> Result<u64, TransferError>
     Ok(u64::from_le_bytes(bytes))
 }
 
-/// Reads a small file into memory. The caller must limit `bytes`.
+/// Reads exactly `bytes` bytes into memory. The caller must check that `bytes` is small.
 pub async fn read_small(
     stream: &mut impl Source,
     bytes: u64,
@@ -123,7 +123,8 @@ pub async fn read_small(
     Ok(contents)
 }
 
-/// Appends between one and `bytes_max` bytes from the stream to `contents`.
+/// Appends between one and `bytes_max` bytes from the stream to `contents`. Unlike `read_more`,
+/// treats the end of the stream as an error.
 pub async fn read_some(
     stream: &mut impl Source,
     bytes_max: u64,

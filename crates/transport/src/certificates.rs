@@ -2,9 +2,9 @@
 //! that trust each other). A request is authenticated by an invitation token, by the local host's
 //! credentials, or by the certificate that is being renewed.
 //!
-//! Each foreman keeps one set of credentials in reserve, which all workers of its site can share.
-//! If the authority is unreachable, the foreman may answer a worker's request with these shared
-//! credentials, in a `Reserve` reply.
+//! Workers must be able to start while the authority is unreachable. Each foreman therefore keeps
+//! one set of credentials in reserve, which all workers of its site can share. The foreman may
+//! answer a worker's request with these shared credentials, in a `Reserve` reply.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -71,6 +71,7 @@ pub async fn redeem_worker_token(
             sleep(Duration::from_secs(1)).await;
         }
     };
+    // For a worker token, `Reserve` is the normal reply, not a fallback.
     match timeout(time_limit, retry_loop).await {
         Ok(CertificateReply::Reserve(pem, _)) if token.is_for_text(&pem) => Ok(pem),
         Ok(CertificateReply::Reserve(..) | CertificateReply::Issued(..)) => {
@@ -81,7 +82,8 @@ pub async fn redeem_worker_token(
     }
 }
 
-/// Requests credentials for a process on this host, authenticating with the host's credentials.
+/// Derives credentials for a process on this host: requests a certificate for `requested_peer`,
+/// authenticating with the host's credentials.
 ///
 /// # Errors
 /// Fails if no process answers, or the authority refuses the request.
@@ -97,8 +99,9 @@ pub async fn derive(
             host.trusted().learn(&trust);
             applicant.accept(certificate, host.trusted().clone())?
         }
-        Answer::Reserve(shared) => accept_shared(host, &shared, requested_peer)?,
+        Answer::Shared(shared) => accept_shared(host, &shared, requested_peer)?,
     };
+    // Remember where to send later requests. Reverse the order, because `add_parent` prepends.
     addresses
         .iter()
         .rev()
@@ -133,10 +136,10 @@ pub(crate) async fn renew_with_signer(
         }
         // A worker switches to the shared credentials if its own credentials are unusable. It also
         // switches if renewal is urgent and the shared credentials are valid for longer.
-        Answer::Reserve(shared) if should_adopt_shared(credentials, &shared) => {
+        Answer::Shared(shared) if should_adopt_shared(credentials, &shared) => {
             credentials.adopt(&accept_shared(credentials, &shared, credentials.peer())?)
         }
-        Answer::Reserve(_) => Err(IdentityError::Refused(CertificateRefusal::NoAuthority)),
+        Answer::Shared(_) => Err(IdentityError::Refused(CertificateRefusal::NoAuthority)),
     }
 }
 
@@ -187,7 +190,7 @@ pub async fn clock_ahead_ms(host: &Credentials, address: SocketAddr) -> Result<i
             let issued_ms = issued_ms(&certificate.into())?;
             Ok(i64::try_from(wall_ms()).unwrap_or(0) - i64::try_from(issued_ms).unwrap_or(0))
         }
-        Answer::Reserve(_) => Err(IdentityError::Refused(CertificateRefusal::NoAuthority)),
+        Answer::Shared(_) => Err(IdentityError::Refused(CertificateRefusal::NoAuthority)),
     }
 }
 
@@ -196,7 +199,7 @@ enum Answer {
     /// The new certificate, and the signed list of trusted authorities and revoked keys.
     Issued(Vec<u8>, Trust),
     /// The site's shared worker credentials, sent because the authority is unreachable.
-    Reserve(Credentials),
+    Shared(Credentials),
 }
 
 /// Sends `request` to `addresses` until it finds a process that can reach the authority or has
@@ -214,14 +217,14 @@ fn request_certificate<'a>(
             CertificateReply::Reserve(pem, trust) => {
                 let shared = Credentials::from_pem(&pem).map_err(IdentityError::Unusable)?;
                 trust.map(|trust| shared.trusted().learn(&trust));
-                Ok(Answer::Reserve(shared))
+                Ok(Answer::Shared(shared))
             }
         }
     })
 }
 
-/// Returns the identity claimed by the process that listens at `address`. The claim is only
-/// verified by opening a link.
+/// Returns the identity claimed by the process that listens at `address`. The claim is not
+/// verified until the caller opens a link to that process.
 ///
 /// # Errors
 /// Fails if no process of this federation answers.

@@ -19,6 +19,7 @@ use crate::frames::encode_trust_frame;
 pub struct LinkOutbox {
     state: Mutex<State>,
     wake: Notify,
+    /// The code passed to `close`, once it has been called.
     closing: watch::Sender<Option<CloseCode>>,
     /// The negotiated protocol version.
     version: u16,
@@ -89,7 +90,7 @@ impl LinkOutbox {
         link.closed().await
     }
 
-    async fn wait_for_close(&self) -> CloseCode {
+    async fn wait_for_close_request(&self) -> CloseCode {
         let mut closing = self.closing.subscribe();
         let code = closing
             .wait_for(Option::is_some)
@@ -114,6 +115,7 @@ impl LinkOutbox {
         })
     }
 
+    /// Moves all queued bytes into `bytes`, and returns what the writer should do next.
     fn next_step(&self, bytes: &mut Vec<u8>) -> WriterStep {
         bytes.clear();
         bytes.shrink_to(BUFFER_BYTES_KEPT);
@@ -146,10 +148,10 @@ enum WriterStep {
 /// Sends the frames of `outbox`, and closes the link after [`LinkOutbox::close`].
 ///
 /// Closing a connection discards the data that the peer has not acknowledged. The writer therefore
-/// waits for as long as the peer keeps receiving.
+/// delays the close until the peer has all frames, or has received nothing for `STALL_TIMEOUT`.
 pub async fn run_writer(outbox: &LinkOutbox, stream: SendStream, link: Link) {
     let stalled = async {
-        outbox.wait_for_close().await;
+        outbox.wait_for_close_request().await;
         link.wait_until_stalled(STALL_TIMEOUT).await;
     };
     let flushed = async {
@@ -157,7 +159,7 @@ pub async fn run_writer(outbox: &LinkOutbox, stream: SendStream, link: Link) {
             () = write_frames(outbox, stream, &link) => {}
             () = stalled => tracing::debug!(peer = %link.peer(), "the peer does not read the last frames"),
         }
-        outbox.wait_for_close().await
+        outbox.wait_for_close_request().await
     };
     tokio::select! {
         // Do not close the link twice, which would overwrite the peer's close reason.

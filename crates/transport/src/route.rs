@@ -5,7 +5,8 @@
 //! JSON. After the reply, the connection is forwarded to that daemon.
 //!
 //! Other code identifies peers by socket addresses. Each destination therefore gets a placeholder
-//! address from a reserved range. It is valid only in this process, and no packet is sent to it.
+//! address from a reserved range. The address is valid only in this process, and no packet is sent
+//! to it.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -82,8 +83,8 @@ pub struct SshRoute {
 }
 
 impl SshRoute {
-    /// Returns the tunnel that is configured in the key directory `dir`, if any. Always returns
-    /// `None` after `set_relay`.
+    /// Returns the tunnel that is configured in the key directory `dir`, if any. Returns `None` in
+    /// the process that keeps the tunnel open; see `set_relay`.
     pub fn of(dir: &Path) -> Option<SshRoute> {
         if RELAY.get().is_some() {
             return None;
@@ -129,7 +130,7 @@ impl SshRoute {
         describe(self.address(destination))
     }
 
-    /// Inserts the tunnel name for `destination` at the front of `addresses`. The direct addresses
+    /// Inserts `name_for(destination)` at the front of `addresses`. The direct addresses
     /// remain as a fallback.
     pub fn prepend(&self, destination: Destination, addresses: &mut Vec<String>) {
         let text = self.name_for(destination);
@@ -192,8 +193,9 @@ pub fn is_tunnelled(address: SocketAddr) -> bool {
 /// A function that opens a TCP connection by way of another host.
 pub type Relay = fn(SocketAddr) -> BoxFuture<'static, io::Result<TcpStream>>;
 
-/// Routes all of this process's connections through `relay`. This is for the process that keeps a
-/// user's tunnel open, which looks up the real addresses of destinations through the relay.
+/// Routes all of this process's connections through `relay`. Only the process that keeps a user's
+/// tunnel open calls this. That process uses no placeholders: it looks up the real address of each
+/// destination, and connects to it through the ssh session.
 pub fn set_relay(relay: Relay) {
     RELAY.get_or_init(|| relay);
 }

@@ -3,11 +3,12 @@
 //!
 //! A result takes these steps:
 //!
-//! 1. `start_result_download` starts to fetch its files. During the download, the result is *arriving*.
+//! 1. `start_result_download` starts to fetch its files. Meanwhile, the result is *arriving*.
 //! 2. `spool_complete` writes it to the *spool*, the foreman's durable store of results.
 //! 3. The foreman acknowledges the result to the child and reports it to the parent.
 //!
-//! In a large batch of reports, results without files skip the first step.
+//! Results are spooled in batches. If one frame has enough reports to fill a batch, its results
+//! without files are spooled at once, instead of going through steps 1 and 2.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -55,6 +56,7 @@ impl Foreman {
         let mut results = Vec::new();
         let child_site = self.links.site_below(child);
         for mut report in frame.reports {
+            // Label a nested foreman's result with that foreman's site, unless it names a site.
             if let (AttemptEnd::Ran(run_result), Some(site)) = (&mut report.end, &child_site) {
                 Arc::make_mut(run_result)
                     .site
@@ -70,8 +72,8 @@ impl Foreman {
             if let AttemptEnd::Ran(ran) = &mut report.end
                 && self.requeue_on_host_fault(now, child, AttemptWithResult { attempt, ran })
             {
-                // Send the cancellation now, so that it precedes any new assignment. The next tick
-                // may assign the same attempt again, even to a child that has just run it.
+                // A cancellation makes the child drop the result. Send it now, because the next
+                // tick may assign the same attempt to the same child again.
                 self.links.outbox.cancel(link, attempt);
                 self.links.outbox.flush_cancels(self.journal.gates(), out);
                 continue;
@@ -129,7 +131,7 @@ impl Foreman {
         ));
     }
 
-    /// Ends the leases of the reported attempts, whose master is unknown to this foreman. Such
+    /// Ends the leases of the reported attempts, whose master is unknown to this foreman. These
     /// leases were created when the child reconnected and listed the attempts as running.
     fn end_unknown_leases(&mut self, child: ChildId, frame: &Reports) {
         for report in &frame.reports {
@@ -268,7 +270,8 @@ impl Foreman {
             // When an attempt runs twice, only the first result is accepted.
             return links.outbox.cancel(link, attempt);
         }
-        // Confirm that the child holds the task, unless the lease is for a different attempt.
+        // The report shows that the child has not lost the task. Record that, unless the task's
+        // current lease is for a different attempt.
         if !leases.by_task.contains_key(&attempt.key) || leases.has_lease(attempt) {
             links.children.mark_held(child, attempt.key);
         }
@@ -426,9 +429,9 @@ impl Foreman {
         if !self.leases.has_lease(attempt) {
             return None;
         }
-        // Avoid logging twice. If the site keeps a usage ledger, the accounting code has already
-        // logged the attempts of this site's own workers. That leaves results from a nested site,
-        // which are the only ones with `run_result.site` set.
+        // If the site keeps a usage ledger, the accounting code has already logged the attempts of
+        // this site's own workers. In that case, log only results from a nested site, which have
+        // `run_result.site` set.
         if self.config.has_task_log && (self.ledger.is_none() || run_result.site.is_some()) {
             task_log::log_task(
                 &self.leases.by_task,
@@ -473,9 +476,9 @@ fn free_slot(leases: &mut SiteLeases, cache: &mut Cache, key: TaskKey, run_resul
     }
 }
 
-/// Rejects the results of an unknown master. This foreman has lost its spool, so it does not know
-/// which parent to forward them to. The child may drop the results; the master finds that the
-/// leases are gone and retries the tasks.
+/// Rejects the results of an unknown master. A master is unknown after this foreman has lost its
+/// spool, which also records the parent that leads to each master. The cancellation lets the child
+/// drop the results. The master later finds that the leases are gone, and retries the tasks.
 fn refuse_reports(outbox: &mut Outbox, link: LinkId, frame: &Reports) {
     for AttemptReport {
         task,

@@ -1,5 +1,5 @@
 //! Builds entries for the site's task log, which records who ran what. Also defines `LocalRequest`,
-//! the foreman-specific requests to the driver.
+//! through which the foreman's state machine asks its driver for local I/O, such as a log write.
 
 use muster_proto::logs::site_task::SiteTask;
 use muster_proto::logs::task_record::TaskRecord;

@@ -1,8 +1,10 @@
 //! Encodes and decodes a result's list of outputs. All wire versions and journals use this format.
 //!
-//! The encoded list holds three kinds of item, and represents each item as a file entry. Returned
-//! files are the task's outputs. Dropped files were deleted with the sandbox instead of being
-//! returned. Limits are process limits that were lower on the worker than in the user's shell.
+//! The encoded list holds three kinds of item, and represents each item as a file entry:
+//!
+//! - Returned files are the task's outputs.
+//! - Dropped files were deleted with the sandbox instead of being returned.
+//! - Limits are process limits (`ulimit`) that were lower on the worker than in the user's shell.
 //!
 //! `RunResult` keeps each kind in a separate list. [`ListLayout`] stores the original order, so
 //! that a decoded list encodes to the same bytes again.
@@ -19,7 +21,8 @@ use crate::{Digest, RelPath};
 pub struct OutputEntry<Name = RelPath> {
     /// The name of the file or the limit.
     pub name: Name,
-    /// The contents. For a dropped file or a limit, only `bytes` is meaningful.
+    /// The contents. For a dropped file or a limit, only `bytes` is meaningful: it holds the file's
+    /// size or the limit's value.
     pub file: FileRef,
     /// Whether a returned file may be executed.
     pub executable: bool,
@@ -56,8 +59,8 @@ pub enum EntryKind {
 }
 
 /// Remembers where the dropped files and limits were in a decoded list, so that the list can be
-/// re-encoded exactly. It lists the dropped files first, and then the limits. For example, the list
-/// `[limit, returned, dropped]` gives the indexes `[2, 0]`.
+/// re-encoded exactly. The layout holds the indexes of the dropped files, followed by the indexes
+/// of the limits. For example, the list `[limit, returned, dropped]` has the layout `[2, 0]`.
 ///
 /// An empty layout means the default order: returned files, dropped files, limits, with zeros in
 /// all unused fields. This release always writes that order. Earlier workers mix dropped special

@@ -24,7 +24,8 @@ impl Scheduler {
     /// Returns whether a child may start a task of this class without asking the master. All of the
     /// following must hold:
     ///
-    /// - No limit applies that only the master can enforce.
+    /// - The task has no group limit and needs no project resources. Only the master can enforce
+    ///   those limits.
     /// - The task's placement algorithm prefers no other child.
     /// - The child can run the task, and does not have slow CPUs.
     pub fn may_start_without_master(&self, class: ClassId, child: ChildId) -> bool {

@@ -1,7 +1,9 @@
 //! Project-wide counted resources, such as licences. A task occupies them while it is leased,
 //! wherever it runs.
 //!
-//! A scheduling pass visits the classes (queues of tasks with equal requirements) in order.
+//! Small requests must not starve large ones. A scheduling pass visits the classes (queues of tasks
+//! with equal requirements) in order. If one class needs 4 licences and only 3 are free, licences
+//! are withheld from all later classes in that pass.
 
 use muster_proto::counted::Counted;
 
@@ -18,8 +20,7 @@ pub(super) struct ProjectResources {
     /// Whether workers or foremen may hold leases that they have not reported yet, so that `used`
     /// may be too low.
     has_unknown_leases: bool,
-    /// The resources that classes earlier in the current pass are waiting for. Later classes may
-    /// not take these resources, so that small requests do not starve large ones.
+    /// The resources that classes earlier in the current pass are waiting for.
     withheld: Counted,
 }
 
@@ -59,6 +60,7 @@ impl ProjectResources {
 
     /// Prevents later classes in this pass from taking the resources that `request` is short of.
     pub fn withhold_for(&mut self, request: &Counted) {
+        // A request that exceeds the total can never be met, so it must not block other classes.
         if request.times_in(&self.total) > 0 {
             let is_lacking = |(name, amount): &(&str, u32)| {
                 self.used.get(name).saturating_add(*amount) > self.total.get(name)

@@ -1,7 +1,7 @@
 //! Keeps tasks off a slow site when the other sites would finish them sooner, so that adding a site
 //! does not slow the work down (guarantee S4).
 //!
-//! A slow site helps with a long queue. Near the end of a batch, however, its tasks would finish
+//! A slow site helps with a long queue. Near the end of the queue, however, its tasks would finish
 //! after all others. For example, if the other sites will empty the queue in 10 minutes, a site
 //! that needs 30 minutes per task should not get another one. That site's children (workers or
 //! foremen) are then **held**: their slots stay unused until the decision is reviewed.
@@ -30,7 +30,7 @@ pub(super) struct SlowSites {
     review_at: Option<Time>,
     /// Whether this is a foreman's scheduler, which sees only the tasks that were leased to it.
     has_partial_queue: bool,
-    /// The last result of `other_sites`, keyed by `(class, site)`. It is valid for one scheduling pass.
+    /// The last result of `other_sites`, keyed by `(class, site)`. Valid for one scheduling pass.
     cached: Option<((u32, u32), Option<OtherSites>)>,
 }
 
@@ -41,7 +41,7 @@ struct OtherSites {
     fastest: Span,
     /// The time until the other sites have delivered the last queued task.
     finish_in: Span,
-    /// When a lease of the category last began or ended at another site.
+    /// When a lease in the class's category last began or ended at another site.
     active_at: Time,
 }
 
@@ -74,7 +74,7 @@ impl SlowSites {
 
 impl Scheduler {
     /// Configures the scheduler for a foreman, which never leaves a worker idle for being slow. A
-    /// foreman's queue is always short, so every moment would look like the end of a batch.
+    /// foreman's queue is always short, so every moment would look like the end of the work.
     #[must_use]
     pub fn with_partial_queue(mut self) -> Scheduler {
         self.slow_sites.has_partial_queue = true;
@@ -110,6 +110,7 @@ impl Scheduler {
             self.children.get(child).site_number,
         );
         let (task, measured) = (self.typical_task(class), self.estimates.site(site));
+        // A site can only be slow because of its CPUs or its file transfers.
         if !self.has_slow_cpus(class, site)
             && task.output_bytes == 0
             && self.download_time(class, site) == Span::ZERO
@@ -117,7 +118,7 @@ impl Scheduler {
             return false;
         }
         // While a site's first large result is still uploading, its link speed is unknown. Hold the
-        // site until then, because a task cannot be moved once it has started.
+        // site until the upload ends, because a task cannot be moved once it has started.
         let is_link_unmeasured = task.output_bytes >= LARGE_RESULT_BYTES_MIN
             && measured.upload.pending_bytes > 0
             && !measured.upload.is_measured_for(task.output_bytes);
@@ -138,9 +139,9 @@ impl Scheduler {
             .or(slow.held_before.get(&id))
             .copied()
             .unwrap_or(self.now);
-        // The other sites are stalled if no lease has begun or ended there for longer than one
-        // turnaround. The excess time is added to their estimate below. It keeps growing, so the
-        // slow site gets the task eventually.
+        // Do not wait forever for other sites that have stalled. `stalled_for` is the time without
+        // activity there, minus one normal turnaround. It is added to their estimate below, so
+        // during a long stall the slow site eventually becomes the better choice.
         let stalled_for = self.now.since(held_since.max(others.active_at)) - others.fastest;
         // Use a pessimistic estimate for this site, because a late result costs much more than an
         // idle slot.

@@ -72,13 +72,13 @@ pub struct CatalogWorld {
     pub compact_entries: u64,
     /// When each one-way partition heals, by `(sender, receiver)`.
     pub partitioned_until: BTreeMap<(usize, usize), u64>,
-    /// A broken invariant.
+    /// A description of the invariant that was violated, if any.
     pub violation: Option<String>,
     /// Responses to clients.
     pub responses: Vec<(RequestId, Response)>,
     /// Clients whose next action is due.
     pub due_clients: Vec<u64>,
-    /// The number of events processed. Serves as the logical clock for call histories.
+    /// The number of events processed. Serves as a logical clock that orders clients' calls.
     pub event_count: u64,
     /// Scheduled events by `(time, sequence number)`.
     events: BTreeMap<(u64, u64), CatalogEvent>,
@@ -350,7 +350,7 @@ impl CatalogWorld {
             .iter()
             .map(|bytes| CatalogRecord::decode(bytes).expect("journal records decode"))
             .collect();
-        // Records read at startup are durable, because the journal syncs them.
+        // A real journal syncs the records that it reads at startup, so they are all durable.
         host.last_durable_record = host.last_record();
         match CatalogReplica::new(Time(self.now), config, records) {
             Ok(node) => host.replica = Some(node),
@@ -396,6 +396,7 @@ impl CatalogWorld {
             self.hosts[other].node_id,
             self.hosts[other].identity.clone(),
         );
+        // If `other` restarted before its old link was reported as down, report that first.
         if !self.hosts[host].linked_hosts.insert(other) {
             self.handle_input(host, ReplicaInput::LinkDown { node });
         }
@@ -430,14 +431,15 @@ impl CatalogWorld {
         (host.is_syncing, host.is_rewriting, host.tick_at) = (false, false, None);
         host.held_messages.clear();
         host.linked_hosts.clear();
-        for other in (0..self.hosts.len()).filter(|other| *other != host_index) {
+        // The survivors notice within 1.5 s. In their events, the killed host is the `other` one.
+        for survivor in (0..self.hosts.len()).filter(|index| *index != host_index) {
             let at = self.now + self.rng.between(1, 1_500) * 1_000;
-            let other_boot = self.hosts[other].boot;
+            let survivor_boot = self.hosts[survivor].boot;
             self.schedule(
                 at,
                 CatalogEvent::LinkDown {
-                    host: other,
-                    boot: other_boot,
+                    host: survivor,
+                    boot: survivor_boot,
                     other: id,
                     other_boot: boot,
                     other_host: host_index,
@@ -699,7 +701,7 @@ impl CatalogWorld {
         }
     }
 
-    /// Checks the invariants that must hold at any time.
+    /// Checks that a replica agrees with the others on its term's leader and on the state hash.
     fn check_invariants(&mut self, host_index: usize) {
         let Some(node) = self.hosts[host_index].replica.as_ref() else {
             return;
@@ -779,7 +781,7 @@ impl CatalogWorld {
         None
     }
 
-    /// Checks the invariants of every replica.
+    /// Checks the internal invariants of every replica.
     pub fn check_replicas(&self) {
         self.hosts
             .iter()

@@ -22,7 +22,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     pub(super) fn start_process(&mut self, actor: ActorId) {
         let now = self.local_time(actor);
         self.mutate_journal(actor);
-        // This injected bug replays a partly written record as if it were complete.
+        // Mutants are deliberately injected bugs. This mutant replays a torn (partly written)
+        // record as if it were complete.
         let keeps_torn = self.has_mutant(Mutant::KeepTorn);
         let host = &mut self.actors[actor.0];
         if host.process.is_some() {
@@ -102,6 +103,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         if host.role == Role::Worker {
             host.details.contents.clear();
         }
+        // The crash may be a power cut, which also loses the store's unsynced files.
         self.cut_power(actor);
         self.observe(&Observation::ProcessKilled { actor });
         for run_spec in process.runs.into_values() {
@@ -173,12 +175,16 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     /// has are candidates. `pick` receives the number of candidates and returns an index.
     pub fn corrupt_content(&mut self, actor: ActorId, pick: impl FnOnce(u64) -> u64) {
         let details = &self.actors[actor.0].details;
-        // Whether any parent has the file.
-        let above = |digest: &Digest| {
+        let is_at_parent = |digest: &Digest| {
             let mut parents = details.spec.parents.iter();
-            parents.any(|above| self.actors[above.0].details.contents.contains_key(digest))
+            parents.any(|parent| self.actors[parent.0].details.contents.contains_key(digest))
         };
-        let candidates: Vec<Digest> = details.contents.keys().copied().filter(above).collect();
+        let candidates: Vec<Digest> = details
+            .contents
+            .keys()
+            .copied()
+            .filter(is_at_parent)
+            .collect();
         if !candidates.is_empty() {
             let index = pick(candidates.len() as u64) as usize;
             self.actors[actor.0]

@@ -1,7 +1,8 @@
 //! Hashes a file while it is written, and keeps its BLAKE3 hash tree.
 //!
 //! The tree is needed to send the file in verified parts, so keeping it saves reading the file
-//! again. The tree's leaves are 16 KiB groups, and each inner node is a pair of child hashes.
+//! again. The file is split into 16 KiB pieces, called groups, which are the tree's leaves. Each
+//! inner node is stored as a pair: the hashes of its two children.
 
 use std::io::Write;
 use std::ops::RangeInclusive;
@@ -172,6 +173,7 @@ mod tests {
                 assert_eq!(digest.0, *blake3::hash(&contents).as_bytes());
                 let stored_pairs = std::fs::read(store.proof_path(digest)).unwrap();
                 std::fs::remove_file(store.proof_path(digest)).unwrap();
+                // This recomputes the missing proof file from the contents.
                 store.open_parts(digest, &[]).unwrap();
                 let computed = std::fs::read(store.proof_path(digest)).unwrap();
                 assert!(stored_pairs == computed, "{bytes} bytes");

@@ -51,6 +51,7 @@ pub fn clean(places: &[DiskPlace]) -> Vec<FileError> {
 /// Cleans a directory. If its daemon is running, creates a request file for the daemon instead, and
 /// returns that file's path.
 fn clean_place(place: &DiskPlace) -> io::Result<Option<PathBuf>> {
+    // The directory that a running worker or foreman keeps locked.
     let lock_dir = match place.purpose {
         DiskPurpose::WorkerCache => place.parent_dir.clone(),
         DiskPurpose::SiteFiles => place.parent_dir.join("journal"),
@@ -75,6 +76,7 @@ fn clean_place(place: &DiskPlace) -> io::Result<Option<PathBuf>> {
             clean_stopped_worker(&place.parent_dir)?
         }
         Ok(lock) => {
+            // `clean_stopped_foreman` takes the lock itself.
             drop(lock);
             clean_stopped_foreman(&place.parent_dir).map_err(io::Error::other)?;
         }
@@ -97,6 +99,7 @@ fn clean_stopped_worker(dir: &Path) -> io::Result<()> {
     contents.try_for_each(|path| remove_tree(&path))
 }
 
-/// Time between checks for pending requests. Daemons poll at least every five seconds.
+/// How often to check whether the requests were picked up. `POLLS_MAX` checks are enough, because
+/// a daemon looks for a request file at least every five seconds.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const POLLS_MAX: u32 = 15;

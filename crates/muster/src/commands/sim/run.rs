@@ -44,11 +44,11 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
     let override_lists = sweep(&args.set).map_err(SimError::Set)?;
     // Parse all scenarios before simulating any, so that errors are reported immediately.
     let mut scenarios = Vec::new();
-    for set in override_lists {
+    for overrides in override_lists {
         scenarios.push(Simulation {
             name: source.name.clone(),
-            scenario: source.scenario(&set)?,
-            overrides: set,
+            scenario: source.scenario(&overrides)?,
+            overrides,
         });
     }
     args.files.prepare()?;
@@ -58,7 +58,7 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
         [
             Simulation {
                 scenario,
-                overrides: set,
+                overrides,
                 ..
             },
         ] if args.seeds == 1 => report_run(
@@ -67,7 +67,7 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
                 &source.name,
                 scenario,
                 args.seed,
-                set,
+                overrides,
                 args.files.has_tables(),
             ),
         ),
@@ -99,7 +99,9 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
     }
 }
 
-/// Runs all simulations. With `--csv`, appends each simulation's tasks to `tasks.csv`.
+/// Runs all simulations, and returns the reports by simulation and then by seed.
+///
+/// With `--csv`, appends each simulation's tasks to `tasks.csv`.
 fn simulate_sweep(
     args: &RunArgs,
     simulations: &[Simulation],
@@ -126,11 +128,13 @@ fn means(
     reports: &[Vec<RunReport>],
 ) -> Result<Comparison, JsonError> {
     let mut sides = Vec::new();
-    for (Simulation { overrides: set, .. }, runs) in simulations.iter().zip(reports) {
-        let set = set.iter().map(|(key, value)| format!(" {key}={value}"));
+    for (Simulation { overrides, .. }, runs) in simulations.iter().zip(reports) {
+        let labels = overrides
+            .iter()
+            .map(|(key, value)| format!(" {key}={value}"));
         let runs: serde_json::Result<Vec<_>> = runs.iter().map(serde_json::to_value).collect();
         sides.push(Side {
-            name: format!("{name}{}", set.collect::<String>()),
+            name: format!("{name}{}", labels.collect::<String>()),
             runs: runs.map_err(JsonError)?,
         });
     }

@@ -36,8 +36,8 @@ impl LogTail {
         }
     }
 
-    /// Sends the log from the beginning, up to the journal record `last_record`. The caller must send the
-    /// end marker.
+    /// Sends the log from the beginning, up to the journal record `last_record`. The caller must
+    /// then send `CopyItem::LogEnd`.
     pub fn send_whole(
         &mut self,
         last_record: Lsn,
@@ -51,8 +51,8 @@ impl LogTail {
         self.send_lines(last_record, items)
     }
 
-    /// Sends the lines added since the last call, up to the journal record `last_record`. Resends the
-    /// whole log if the file was replaced.
+    /// Sends the lines added since the last call, up to the journal record `last_record`. Resends
+    /// the whole log if the file was replaced.
     pub fn send_new(
         &mut self,
         last_record: Lsn,

@@ -18,6 +18,7 @@ use crate::daemon::{DaemonError, event_log, state};
 
 pub(super) struct MirrorDir {
     writer: StateWriter,
+    /// Records whether the directory holds a mirror or a primary's own state.
     role: RoleFile,
     /// The master id and the epoch (a number that grows with each start of the master) in the
     /// journal, or `None` if the journal is empty.
@@ -38,7 +39,7 @@ impl MirrorDir {
         })
     }
 
-    /// Records whether this start uses `--take-over`.
+    /// Records whether this process was started with `--take-over`.
     pub fn set_took_over(&mut self, took_over: bool) -> Result<(), DaemonError> {
         let path = self.writer.dir.clone();
         self.role
@@ -96,10 +97,11 @@ impl MirrorDir {
                 ));
             }
             let is_mirror = matches!(self.role.role(), CopyRole::Mirror(_));
-            // Archive the local state if it may have tasks that the primary lacks. Suppose the
-            // local epoch is 5. The primary may have been restored from an old backup in epoch 7
-            // (`copy_epoch`). Or it is also in epoch 5, while this directory belonged to a second
-            // primary that accepted its own tasks.
+            // Archive the local state if it may have tasks that the primary lacks:
+            // - In a later epoch (`copy_epoch`), the primary started from a backup or a mirror,
+            //   which may have been older than the local state.
+            // - This directory belonged to a second primary of the same epoch, which accepted its
+            //   own tasks.
             if epoch < start.copy_epoch || epoch == start.epoch && !is_mirror {
                 self.archive_state(epoch)?;
             }
@@ -141,6 +143,7 @@ impl MirrorDir {
             let is_snapshot_end = matches!(item, CopyItem::SnapshotEnd(_));
             let is_large = matches!(item, CopyItem::File { bytes, .. } if bytes > LARGE_FILE_BYTES);
             if is_snapshot_end {
+                // The whole snapshot has arrived, and now begins to replace the journal.
                 self.role.begin_snapshot()?;
             } else if matches!(item, CopyItem::Record(_)) && !self.has_snapshot_for(start) {
                 return Err(malformed("a record has come before the snapshot"));

@@ -1,5 +1,6 @@
-//! Counts the messages and bytes between kinds of simulated processes. A kind is one `[[master]]`,
-//! `[[site]]` or `[[pool]]` table of the scenario, or the users.
+//! Counts the messages and bytes between kinds of simulated processes. The processes that one
+//! `[[master]]`, `[[site]]` or `[[pool]]` table of the scenario describes form one kind. The users
+//! form another kind.
 
 use crate::run::report::LinkReport;
 
@@ -28,6 +29,7 @@ pub(super) struct Traffic {
 const KINDS_MAX: usize = 64;
 
 impl Traffic {
+    /// Registers a kind unless it is already known, and returns its index.
     pub fn add_kind(&mut self, name: &str, level: ActorLevel) -> u16 {
         let kind = (name.to_owned(), level);
         if let Some(index) = self.kinds.iter().position(|known| *known == kind) {
@@ -49,7 +51,7 @@ impl Traffic {
         self.kinds[usize::from(kind)].1
     }
 
-    /// Returns whether the first of two kinds is above the second.
+    /// Returns whether the kind `upper` is above the kind `lower`, or is the same kind.
     pub fn is_above(&self, upper: u16, lower: u16) -> bool {
         upper <= lower
     }

@@ -70,8 +70,8 @@ fn workers_run_only_while_their_host_is_available() {
         format!("{JOB_LIST_SCENARIO}hosts = \"hosts.csv\"\n").replace("cores = 4", "cores = 1");
     let report = simulate_with_files(&text, &[("jobs.csv", jobs), ("hosts.csv", hosts)]);
     assert!(report.is_complete);
-    // One task runs on `a` until 100 s, and one on `b` until 150 s. The third starts on `a` at 100
-    // s and on `b` at 150 s, is evicted both times, and finishes at 400 s.
+    // One task runs on `a` until 100 s, and one on `b` until 150 s. The third task is evicted from
+    // `a` at 150 s and from `b` at 170 s. It finally runs on `a` from 300 s to 400 s.
     assert!(
         (399.0..402.0).contains(&report.makespan_s),
         "{}",
@@ -127,7 +127,7 @@ fn a_suspended_master_gets_no_results_and_continues_when_it_wakes_up() {
         .tasks
         .iter()
         .map(|task| (task.ended_s as u64 / 600, task.attempts));
-    // Each pair is `(end time in units of 10 minutes, attempts)`. The first result arrives after 1
-    // h, the second when the master wakes up at 9.5 h, and the third an hour later.
+    // Each pair is `(end time in units of 10 minutes, attempts)`. The first result arrives after
+    // 1 h, the second when the master wakes up at 9.5 h, and the third an hour later.
     assert_eq!(Vec::from_iter(ends), [(6, 1), (57, 1), (63, 1)]);
 }

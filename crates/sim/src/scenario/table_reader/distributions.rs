@@ -1,5 +1,5 @@
-//! Reads a scenario key whose value is a distribution of durations, such as `{ exponential = { mean
-//! = "1h" } }`.
+//! Reads a scenario key whose value is a distribution of durations, such as
+//! `{ exponential = { mean = "1h" } }`.
 
 use toml::de::DeValue;
 
@@ -47,6 +47,7 @@ impl<'d> TableReader<'_, 'd> {
             value: parameters.get_ref(),
             location,
         };
+        // The short form `{ trace = "FILE" }` has no table of parameters.
         if kind == "trace" && inner.value.is_str() {
             let file = inner.value.as_str().unwrap_or_default();
             return self.measured_dist(key, location, file, None).map(Some);
@@ -112,6 +113,7 @@ impl<'d> TableReader<'_, 'd> {
                     _ => Dist::Lognormal { mean, sd },
                 }
             }
+            // The only remaining kind is "trace".
             _ => {
                 let file = self.require("file", Self::text)?;
                 let column = self.require("column", Self::text)?;
@@ -122,7 +124,7 @@ impl<'d> TableReader<'_, 'd> {
         self.finish().map(|()| dist)
     }
 
-    /// Reads an empirical distribution from a trace file.
+    /// Reads a distribution of measured durations from a trace file.
     fn measured_dist(
         &mut self,
         key: &'static str,
