@@ -213,7 +213,7 @@ fn a_worker_without_a_foreman_works_for_a_master() {
     until_true("the worker serves p1", SOON, || {
         slots_by_peer(&fixture, "p1", &address) == expected_slots
     });
-    let _second = master(&fixture, "p2", &address);
+    let _p2_master = master(&fixture, "p2", &address);
     assert!(first.stop().success());
     until_true("the worker serves p2", SOON, || {
         slots_by_peer(&fixture, "p2", &address) == expected_slots
@@ -266,6 +266,7 @@ fn a_token_has_the_advertised_address_of_a_master_without_a_catalog() {
     let fixture = Fixture::new();
     let line = "master --project p --advertise gate.example.org:19123";
     let mut master = Daemon::listening(&fixture, "master-p", line);
+    // Wait until the master is ready.
     master.address();
     let invited = fixture.run("key invite --role foreman --json", SOON);
     let token: serde_json::Value = serde_json::from_str(&invited.stdout).unwrap();
@@ -281,6 +282,7 @@ fn a_worker_whose_foreman_cannot_be_reached_works_for_a_master() {
     let fixture = Fixture::new();
     let mut catalog = Daemon::catalog(&fixture, "c", &[]);
     let address = catalog.address();
+    // The foreman advertises a port on which nothing listens.
     let line = format!("foreman --site far --name far --catalog {address} --advertise 127.0.0.1:9");
     let _foreman = Daemon::listening(&fixture, "foreman-far", line);
     until_true("the foreman is registered", SOON, || {
@@ -289,6 +291,7 @@ fn a_worker_whose_foreman_cannot_be_reached_works_for_a_master() {
     });
     let _worker = worker(&fixture, "w", "far", &address);
     let _master = master(&fixture, "p", &address);
+    // The foreman can still dial the master, but has no worker and therefore no slots.
     let expected_slots = vec![("far".to_owned(), 0), ("w".to_owned(), 1)];
     until_true("the worker connects to the master", SOON, || {
         slots_by_peer(&fixture, "p", &address) == expected_slots

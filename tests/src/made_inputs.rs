@@ -1,7 +1,9 @@
 //! Tests inputs that come from another task's outputs (`--input-from`) or from a site's storage.
 //!
-//! `--input-from 1:d=e` gives a task the output `d` of task 1 under the name `e`. Most expected
-//! outputs start with the new task's number, which `submit` prints.
+//! `--input-from 1:d=e` gives a task the output `d` of task 1 under the name `e`.
+//!
+//! `submit` prints the new task's number, so that number is the first line of most expected
+//! `stdout` values.
 
 use muster_proto::TaskId;
 use muster_proto::outcome::MixedInput;
@@ -21,6 +23,7 @@ fn delivered_outputs_can_be_used_whole_in_part_or_renamed() {
         script,
     )
     .ended_with(0);
+    // `T=300` is a file name, whose `=` must not be mistaken for a rename.
     submit(
         &fixture,
         "--output r --output T=300",
@@ -107,6 +110,7 @@ fn input_from_overrides_local_files_and_conflicts_are_refused() {
 #[test]
 fn evicted_output_is_named_in_the_error() {
     let fixture = Fixture::new();
+    // The cache has space for only one of the two outputs, so `b` evicts `a`.
     let _federation = start_project(&fixture, "--output-cache 6K");
     submit(&fixture, "--output a", "echo a > a").ended_with(0);
     submit(&fixture, "--output b", "echo b > b").ended_with(0);
@@ -138,6 +142,7 @@ fn site_output_stays_readable_while_it_fits_the_cache() {
         submit(&fixture, "--output-at-site x", "echo made > x").ended_with(0);
         submit(&fixture, "--input-from 1:x", "cat x").ended_with(0);
 
+        // The first reader always gets `x`. A later reader gets it only if it is still cached.
         let later = submit(&fixture, "--input-from 1:x", "cat x").ended_with(exit_code);
 
         assert_eq!(
@@ -203,7 +208,8 @@ fn readers_of_a_recomputed_output_get_its_new_bytes_and_a_warning() {
 
     let result = fixture.run("wait 2", SOON).ended_with(0);
 
-    // Task 4 recomputed `x`, so task 2 read other bytes than task 3 did.
+    // The master reran task 1 as task 4 to recompute `x`. Task 2 therefore read "4", whereas task 3
+    // had read "1".
     assert_eq!(result.stdout, "4\n");
     let warning = MixedInput {
         producer: TaskId(1),
@@ -226,6 +232,8 @@ fn foreman_rereads_site_data_after_losing_its_cache() {
         fixture.work().display()
     );
     let mut foreman = Daemon::listening(&fixture, "foreman-a", line);
+    // `a:d/reference` is a file in the directory `d` that site `a` exports. The task stays queued,
+    // because there is no worker yet.
     until_true("the site has the file", SOON, || {
         fixture
             .run("submit --input a:d/reference=r cat r", SOON)

@@ -95,8 +95,8 @@ impl Counted {
         (Counted(shared), Counted(rest))
     }
 
-    /// Whether there are at most [`COUNTED_MAX`] resources, each with a valid name and a nonzero
-    /// amount.
+    /// Whether this is within the protocol's limits: at most [`COUNTED_MAX`] resources, each with a
+    /// valid name and a nonzero amount.
     pub fn is_within(&self) -> bool {
         self.0.len() <= COUNTED_MAX
             && self

@@ -1,10 +1,10 @@
 //! The simulated behaviour of a scenario's tasks: run time, failures and outputs.
 //!
 //! Simulated workers start no real programs. Instead, a task's command line says which `TaskModel`
-//! computes its result: `program 2` selects model 2. If that model has a job list, which gives each
-//! task its own run time and files, `program 2 15` selects job 15 of the list.
+//! computes its result: `program 2` selects model 2.
 //!
-//! A run is one execution of a task on a worker.
+//! A model may have a job list, in which each entry (a "job") gives one task its own run time and
+//! files. `program 2 15` then selects entry 15 of that list.
 
 use std::sync::Arc;
 
@@ -19,8 +19,8 @@ use crate::chaos_task::{digest_from_seed, output_name, path};
 use crate::scenario::{Dist, JobList, LinkedFile, ListedTask};
 use muster_proto::rng::{Rng, mix};
 
-/// Determines how a group of tasks behaves: either one `[[work]]` table of a scenario, or a batch
-/// recorded from a real run.
+/// Determines how a group of tasks behaves: either one `[[work]]` table of a scenario, or tasks
+/// recorded from a real workload.
 #[derive(Clone, Debug)]
 pub enum TaskModel {
     /// Run times and failures are drawn at random.
@@ -159,7 +159,8 @@ impl TaskModel {
             .chain(self.time_to_limit(run))
             .min()
             .unwrap_or_default();
-        // If `wall` differs from `remaining`, the run hit its time limit or was stopped early.
+        // `remaining` is the time that the run needed, and `wall` is the time that it got. If they
+        // differ, the run hit its time limit or was stopped early.
         let mut run_result = match self {
             _ if remaining != Some(wall) && self.time_to_limit(run) == Some(wall) => {
                 RunResult::without_run(String::new(), Err(Failure::TimeLimit))

@@ -23,6 +23,7 @@ use crate::{SMALL_BYTES, StoreHandle};
 pub struct IncomingFile {
     store: StoreHandle,
     digest: Digest,
+    /// The open file, or the error from opening or writing it, which `publish` reports.
     writer: Result<DropOn<Upload>, ContentError>,
 }
 

@@ -61,9 +61,11 @@ fn a_task_runs_in_the_directory_with_its_limits() {
         // The directory, the umask, the open file limit, and an empty `MUSTER_SANDBOX`.
         format!("{}\n0027\n64\n\n", directory.display())
     );
+    // The output is found but not returned, because it is already in the user's directory.
     assert_eq!((finished.missing, finished.outputs), (vec![], vec![]));
     let output_metadata = fs::metadata(world.root.join("user/made")).expect("the output exists");
     assert_eq!(output_metadata.mode() & 0o777, 0o640);
+    // `made` is left over from the first run, so it does not count as an output of this run.
     let run_without_writes = in_place(with_outputs(sh("true"), &["made", "none"]), &user_dir);
     let missing = supervisor
         .run(&run_without_writes)

@@ -25,8 +25,9 @@ pub(crate) fn set_retention(
     out: &mut Vec<Effect>,
 ) {
     let master = retain.master;
-    // Also accept a master that is not known yet, because it may look up a file in the site's
-    // storage and free it before sending its first task.
+    // The request must arrive on the link that leads to the master. A master that has sent no task
+    // has no known link yet, so accept any parent link for it. Such a master may already have a
+    // file to free, because looking up a file in the site's storage retains that file.
     let is_new_master =
         parents.contains(link) && !journal.spool().parent_by_master.contains_key(&master);
     if !is_new_master && !parents.is_route_to(link, master) {
@@ -53,8 +54,8 @@ pub(crate) fn set_retention(
 }
 
 /// Tells a reconnected master which files the site retains for it, so that the master can free the
-/// unneeded files. A master that was restored from a backup may not know all of them. An earlier
-/// request to free files may also have been lost.
+/// unneeded files. Files would otherwise leak if a request to free them was lost, or if the master
+/// was restored from a backup and has forgotten them.
 pub(crate) fn send_retained(
     parents: &ParentLinks,
     journal: &SpoolJournal,

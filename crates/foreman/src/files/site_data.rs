@@ -84,8 +84,8 @@ pub(crate) fn answer_data(
             cache.begin_retention(file);
             journal.record(SpoolEvent::Kept(request.master, vec![file]), out);
         } else if cache.bytes_of(file.digest).is_none() {
-            // The file should be retained already, but the cache had lost it. Add it again, and
-            // drop the pin that inserting adds.
+            // The journal lists the file as retained, but the cache had lost it. Add the new copy.
+            // Inserting also pins the file, so undo that.
             cache.insert_pinned(file);
             cache.unpin(file.digest);
         }

@@ -3,8 +3,8 @@
 //!
 //! A file name can be a whole argument, the text after an `=`, an item of a comma-separated list,
 //! or a glob in a script. The CLI and Python's `map` share these rules. This module warns about
-//! files that are mentioned but not uploaded. `notes` reports files that turn out to be missing
-//! when tasks run.
+//! files that are mentioned but not uploaded. Files that turn out to be missing when tasks run are
+//! reported by `receive::notes`.
 //!
 //! A file from another directory is renamed in the sandbox: `../data/a.bam` becomes `a.bam`. Many
 //! functions therefore take both forms, `original` as typed and `word` as the task sees it.
@@ -91,8 +91,8 @@ impl CommandFiles {
     ) -> Vec<NamedFile> {
         let words = command.shared_words();
         let mut search = self.search(declarations);
-        // Do not warn about `*` or `.` if the command uses `cd`, because they may then refer to
-        // another directory.
+        // A bare `*` or `.` gets a warning instead of uploading the whole current directory. Omit
+        // the warning if the command uses `cd`, because it may then mean another directory.
         let changes_directory = words.iter().any(|word| word.text == "cd");
         for word in words.iter().filter(|_| self.entries.uploads_files()) {
             if !word.pattern.as_deref().is_some_and(is_bare_star) {
@@ -174,11 +174,10 @@ impl CommandFiles {
     }
 
     fn search<'a, 'd>(&'a self, declarations: &'a Declarations<'d>) -> Search<'a, 'd> {
-        let (files, found) = (self, Vec::new());
         Search {
-            finder: files,
+            finder: self,
             declarations,
-            found,
+            found: Vec::new(),
         }
     }
 
@@ -213,7 +212,7 @@ impl Search<'_, '_> {
     fn add_word(&mut self, original: &CommandWord, word: &CommandWord) {
         let exists = || self.finder.entries.contains(&word.text);
         if word.is_overwritten && exists() && (self.declarations.outputs)().covers(&word.text) {
-            // Do not upload the file, because it is the result of an earlier run.
+            // The file follows `>` and is a declared output, so the local copy is an old result.
             return;
         }
         if let Some((original, pattern)) = original.pattern.as_ref().zip(word.pattern.as_ref()) {
@@ -226,8 +225,8 @@ impl Search<'_, '_> {
     /// Adds the files in `--config=FILE`, `if=FILE` and `FILE,FILE`.
     fn add_parts(&mut self, original: &str, word: &str) {
         for (original, part) in parts_of(original).zip(parts_of(word)) {
-            // For compatibility with earlier releases, upload an option's value even if it is an
-            // output.
+            // Declared outputs are not uploaded. The exception is `--option=FILE`, for
+            // compatibility with earlier releases.
             let is_option_value = word.starts_with('-') && word.ends_with(part);
             let exists = || self.finder.entries.find(original) != LocalEntry::None;
             if is_option_value || exists() && !(self.declarations.outputs)().has_name(part) {

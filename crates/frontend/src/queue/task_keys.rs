@@ -21,12 +21,12 @@ use crate::describe::task_options::identity_of;
 /// The keys of one queue.
 #[derive(Debug, Default)]
 pub(super) struct TaskKeys {
-    /// The queue number of the latest task with each key.
+    /// For each key's digest, the latest task with that key, by its number in this queue.
     numbers: BTreeMap<[u8; 16], u64>,
     /// The tasks that have keys.
     keyed: TaskSet,
-    /// The predecessors of each task. Recording starts with the first keyed task, because no task
-    /// before it can depend on a keyed task.
+    /// The tasks that each task depends on, so that their keys are released along with it. Tasks
+    /// before the first keyed task are left out, because they cannot depend on a keyed task.
     predecessors: BTreeMap<TaskId, Vec<TaskRange>>,
 }
 
@@ -110,12 +110,12 @@ pub(super) fn work_key(task: &PendingTask) -> Option<WorkKey> {
     })
 }
 
-/// Returns a copy of `template` (the settings that tasks share) that assigns the tasks to a
-/// *submit*, a group of tasks at the master. All keyed tasks of one category share a submit.
+/// Returns a copy of a keyed task's settings with the `submit` field set.
 ///
-/// The exception is tasks with a concurrency or rate limit, because these limits apply per submit.
-/// They get one submit per set of options. The same options always give the same submit, so a limit
-/// of 4 jobs also counts the tasks from before the application's restart.
+/// A *submit* is a group of tasks to which the master applies one concurrency or rate limit. Its
+/// id must survive a restart of the application, so that a limit of 4 running tasks also counts the
+/// tasks from before the restart. The id is therefore derived from the category and, for tasks
+/// with a limit, from their options.
 pub(super) fn in_keyed_submit(template: &Template) -> Template {
     let has_limits = template.running_max.is_some() || template.start_interval.is_some();
     let options = has_limits.then(|| options_of(template));

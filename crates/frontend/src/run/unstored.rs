@@ -1,7 +1,9 @@
 //! Retries a failed write to site storage without recomputing the outputs.
 //!
-//! When the write fails, the task's outputs stay at their site for a day. A new task takes them as
-//! its inputs, runs `true`, and has the same destinations. It counts as a retry of the failed task.
+//! A task can have its outputs written to a directory at a site. If that write fails, for example
+//! because the disk is full, the task fails, but its outputs stay cached for a day. The retry is a
+//! new task that takes those files as inputs, runs `true`, and declares them as outputs with the
+//! same destinations.
 
 use std::collections::BTreeMap;
 
@@ -30,8 +32,8 @@ pub(super) fn kept_outputs(outcome: &Outcome) -> Option<KeptOutputs> {
     else {
         return None;
     };
-    // Only these failures are retried. Any other failure means that the site refused to overwrite
-    // an existing file, and a retry could destroy that file.
+    // Only these failures are retried. If the site refused to overwrite an existing file, for
+    // example, a retry could destroy that file.
     matches!(
         run_result.result,
         Err(Failure::NotStored(
@@ -59,7 +61,8 @@ pub async fn store_again(
     // `unplaced` lists the tasks with outputs that could not be written, locally or at a site.
     let unstored = records.submitted.unplaced(client, tasks);
     let unstored = TaskSet::from_iter(unstored.iter().flat_map(|(tasks, _)| tasks.ranges()));
-    // A row is `(run, task number in the run)`. A task and its retries share one row.
+    // Find the latest retry of each task. A task and its retries share one row, which is the pair
+    // of the run (the user's command) and the task's number within that run.
     let row_of = |task| {
         records
             .submitted
@@ -84,6 +87,7 @@ pub async fn store_again(
             continue;
         };
         let recent_deliveries = deliveries.read(&run.start.locate(""), run.number)?;
+        // Skip the task if the same work has succeeded in a later run.
         let is_replaced = recent_deliveries.last_success_of(&run.start.directory, end.identity)
             > Some(run.number);
         let Some((template, body)) = build_store_task(recorded).filter(|_| !is_replaced) else {

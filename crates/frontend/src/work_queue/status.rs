@@ -81,6 +81,7 @@ impl Manager {
         &self,
         entries: impl IntoIterator<Item = &'a Entry>,
     ) -> Result<BTreeSet<u64>, CallError> {
+        // The underlying Muster queue knows tasks by its own numbers, not by Work Queue ids.
         let numbers = entries.into_iter().filter_map(|entry| match entry.stage {
             Stage::Sent { number } => Some(number),
             Stage::Held | Stage::Ended { .. } => None,

@@ -36,7 +36,7 @@ impl Master {
         else {
             return;
         };
-        // The cost comes from the task's template (its shared settings), which is element `.0`.
+        // `.0` is the task's template, the settings that it shares with other tasks.
         let cost_of = |key: TaskKey| Some(RunCost::of(state.task_with_template(key.task)?.0));
         let mut charges = Vec::new();
         if let Frame::Activity(Activity::Worker(activity)) = frame {
@@ -50,7 +50,7 @@ impl Master {
                 .filter(|report| state.open.contains_key(&report.task))
             {
                 let attempt = state.attempt(report.task, report.attempt_no);
-                // Pass the task's cost only if this worker holds the current lease.
+                // The meter falls back on this cost if no activity report has listed the attempt.
                 let lease_cost = if leases.tasks().is_leased(attempt, child) {
                     cost_of(attempt.key)
                 } else {
@@ -83,7 +83,7 @@ impl Master {
     /// shutting down.
     pub(super) fn record_own_usage(&mut self, now: Time, out: &mut Vec<Effect>) {
         if let Some(ledger) = &mut self.ledger {
-            // At shutdown, take all rows, however late they are due.
+            // At shutdown, also take the rows that are not due yet.
             let due_by = if self.is_draining {
                 Time(u64::MAX)
             } else {

@@ -139,7 +139,8 @@ impl PoolDir {
         read_log(OLD_EVENTS) + &read_log(EVENTS)
     }
 
-    /// Returns the directory that holds the jobs' input and output files.
+    /// Returns the directory below which the jobs' scripts and output are stored. This is the
+    /// pool's own directory, unless the definition sets `job_dir`.
     pub fn job_files_dir(&self, definition: &Definition) -> PathBuf {
         match &definition.job_dir {
             Some(dir) => Path::new(dir).join(definition.job_prefix().trim_end_matches('-')),

@@ -37,7 +37,7 @@ impl Handler for Slurm {
         Some(submit(submission, &["--test-only"]))
     }
 
-    /// Every job that differs from the pool's default request gets a dry run of its own.
+    /// Every job that differs from the pool's default request gets its own trial (a dry run).
     fn needs_trial(&self, _job: &Job, is_default_request: bool) -> bool {
         !is_default_request
     }
@@ -357,9 +357,9 @@ fn parse_state(state: &str, reason: &str) -> ListedState {
     }
 }
 
-/// Returns the command that signals a running job's workers or cancels the whole job. The command
-/// includes the job's name from the last listing, so that Slurm ignores it if another job has
-/// reused the id.
+/// Returns the command that sends `SIGTERM` to a job's workers. With `at_once`, or if no worker has
+/// connected, the command cancels the whole job instead. It selects the job by name as well as by
+/// id, in case another job has reused the id.
 fn cancel(definition: &Definition, job: &Job, at_once: bool) -> Option<CommandLine> {
     let mut line = CommandLine::new(["scancel"]);
     line.words

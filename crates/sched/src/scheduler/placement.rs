@@ -6,10 +6,11 @@
 //!    `service_order`).
 //! 2. `serve_class` checks its limits, and takes tasks from the head of its queue.
 //! 3. `choose_child` collects the children with a free slot or, failing that, the children that may
-//!    prefetch. The task's algorithm picks one of them.
-//! 4. A class that finds no child is blocked. Later classes may not prefetch on the children that
-//!    could run the blocked class. If its tasks need several slots, `reservation` reserves a
-//!    worker. If no child could ever run the class, `parking` sets it aside.
+//!    prefetch the task (hold it until a slot is free). The class's placement algorithm picks one.
+//! 4. A class that finds no child is blocked. To keep later classes from overtaking it, they may
+//!    not prefetch on the children that could run it. If the blocked class's tasks need several
+//!    slots, `reservation` reserves a worker. If no child could ever run them, `parking` sets the
+//!    class aside.
 //!
 //! A class does not search all children, but keeps a set of candidates that may have a slot. It
 //! adds the children that have changed since its last search, and removes any child that turns out
@@ -145,10 +146,9 @@ impl Scheduler {
         let class = self.tasks.get(task).class;
         let holder = self.children.get_mut(child);
         let spec = &self.classes.get(class).spec;
-        // Time this lease (a "probe") to learn the site's overhead per task, which the site then
-        // covers by prefetching more. Skip this for `CachedFiles` tasks, because prefetching harms
-        // them: they are best chosen when a slot is free, based on the files that the worker has
-        // then.
+        // A probe times this lease to measure the site's overhead per task. The higher the
+        // overhead, the more tasks the site may prefetch. `CachedFiles` tasks are not probed,
+        // because they are best placed late, when it is known which files the free worker has.
         let follows_files = spec.policy.algorithm == Algorithm::CachedFiles;
         if kind == SlotKind::Running && holder.kind == ChildKind::Foreman && !follows_files {
             holder
@@ -185,7 +185,8 @@ impl Scheduler {
     }
 
     /// Finds a queued task and a child for it, and returns `(task index, child index, slot kind)`.
-    /// Starts at the front of the queue, and skips tasks that avoid every child that has a slot.
+    /// Starts at the front of the queue. Skips a task that avoids all the available children, for
+    /// example because it was lost there.
     fn match_task(
         &mut self,
         class: u32,
@@ -344,7 +345,8 @@ impl Scheduler {
     }
 
     /// Returns the child that a queued task avoids, for example because the task was lost there.
-    /// The child is identified by its `offer_period_id` value.
+    /// The result is the child's `offer_period_id`, which stops matching once the child has
+    /// withdrawn its resources and offered them again.
     fn child_to_avoid(&self, class: u32, task: u32) -> Option<NonZeroU32> {
         let task = self.tasks.get(task);
         let SchedulingState::Ready { avoid, .. } = task.state else {
@@ -441,6 +443,8 @@ impl Scheduler {
         let may_wait = class.spec.start_interval.is_none()
             && class.spec.project_resources.is_empty()
             && class.spec.time_need.is_none();
+        // Prefetching needs a reliable mean run time. If tasks had to be recalled from a child,
+        // they take longer than estimated.
         let Some(mean) = mean.filter(|_| !class.was_recalled && may_wait) else {
             return false;
         };

@@ -30,8 +30,9 @@ use super::scarcity::Supply;
 /// The static part of a class's sort key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Rank {
+    /// Whether the workers that can run the class are scarce or ample.
     pub supply: Supply,
-    /// The project's index in `Shares`.
+    /// The index in `Shares` of the project, which is identified by its master.
     pub master: u32,
     pub priority: Reverse<i32>,
     /// The index in `Shares` of the person who submitted the tasks.
@@ -39,8 +40,8 @@ pub(super) struct Rank {
     /// The queue position of the class's first task.
     pub position: u64,
     pub class: u32,
-    /// The class's group in a `Ladder`. A ladder is an index that sorts classes into groups, called
-    /// steps, by the size of their resource requests.
+    /// The class's size group. A `Ladder` groups classes into steps by the size of their resource
+    /// requests.
     pub step: u32,
 }
 
@@ -91,9 +92,9 @@ pub(super) type Heads = SmallVec<[Rank; 4]>;
 #[derive(Debug, Default)]
 pub(super) struct ServiceOrder {
     all: BTreeSet<Rank>,
-    /// The ranks of the classes that are not parked.
+    /// The classes that passes consider: `all` without `parked`.
     open: BTreeSet<Rank>,
-    /// The classes that are set aside because no worker can run them. Passes skip them.
+    /// The numbers of the classes that are set aside because no worker can run them.
     parked: BTreeSet<u32>,
     /// Indexes the open and the parked classes by size, so that a pass can skip classes that are
     /// too large. Kept only while there are many classes.
@@ -217,8 +218,8 @@ impl Contenders<'_> {
         heads
     }
 
-    /// Updates a head after its class has placed tasks. The person's next class may be the same
-    /// class again.
+    /// Replaces a head whose class has placed tasks with the class that now ranks first for that
+    /// person. This may be the same class again.
     pub fn renew_head(&self, heads: &mut Heads, index: usize) {
         self.advance(heads, index, Included(heads[index]));
     }

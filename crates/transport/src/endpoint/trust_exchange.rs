@@ -1,9 +1,11 @@
-//! Distributes the trust list between processes that have no link to each other. The trust list
-//! names the trusted authorities and the revoked keys. It is signed, and a newer list has a higher
-//! number. Masters and catalog replicas poll their known peers for a newer list.
+//! Distributes the trust list, which names the trusted certificate authorities and revoked keys.
 //!
-//! The handshake needs no trusted certificate, because the list itself is signed. The exchange
-//! therefore also works across a key rotation.
+//! A revocation must also reach processes that do not receive the list over a regular link. Masters
+//! and catalog replicas therefore open a separate connection to each known peer. The two sides
+//! compare their lists' version numbers, and the side with the newer list sends it.
+//!
+//! The connection is anonymous, which is safe because the list itself is signed. The exchange
+//! therefore also works after a key rotation, when a peer's certificate may not be trusted yet.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -25,7 +27,8 @@ use crate::identity::{Credentials, contacts, keys_of, members};
 use crate::runtime::{key_files, next_tick};
 use crate::tasks::{BoxFuture, Tasks};
 
-/// Keeps exchanging trust lists with the parents in `credentials`. Never returns.
+/// Keeps exchanging trust lists with the parents in `credentials`, which are the processes that
+/// forward this process's certificate requests. Never returns.
 pub fn keep_exchanging(credentials: Credentials) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut tasks = Tasks::new();
@@ -85,13 +88,13 @@ async fn exchange_with(credentials: Credentials, address: SocketAddr) {
             }
             link.finish(CloseCode::Done).await;
         }
-        // Wake early to forward and confirm a new list.
+        // If the local list changes, query again at once, so that the peer learns of it.
         timeout_at(next_poll, changes.changed()).await.ok();
     }
 }
 
-/// Sends the trust list to the process at `address`. Returns that process's identity and its host's
-/// key (or else its own key), or `None` if the process does not confirm receipt.
+/// Sends the trust list to the process at `address`. Returns the recipient's identity and the key
+/// under which it is known to the federation, or `None` if it does not confirm receipt.
 pub async fn push_trust_list(
     credentials: &Credentials,
     address: SocketAddr,
@@ -131,6 +134,7 @@ async fn sync_trust_list(link: &Link, credentials: &Credentials) -> Option<u64> 
 }
 
 /// Answers a query, and returns how long the peer may wait on this connection for a newer list.
+/// `list_permits` limits how many lists are received at once.
 pub(super) async fn answer_query(
     connection: &Connection,
     mut send_stream: SendStream,

@@ -1,11 +1,14 @@
 //! Decodes text files from editors and spreadsheets, handling byte-order marks, UTF-16,
 //! Windows-1252 and all line endings.
+//!
+//! A `text` parameter holds a file's raw bytes in the `os_text` encoding, which fits arbitrary
+//! bytes into a string by escaping invalid UTF-8.
 
 use encoding_rs::{UTF_16BE, UTF_16LE, WINDOWS_1252};
 use muster_proto::os_text;
 
-/// Returns the text of an argument list without its byte-order mark. Invalid UTF-8, which `os_text`
-/// escapes inside a string, is preserved because it may be part of a file name.
+/// Decodes an argument list from UTF-16 or UTF-8, and drops its byte-order mark. Invalid UTF-8 is
+/// preserved, because it may be part of a file name.
 fn decode_list(text: &str) -> String {
     let without_bom = || text.strip_prefix('\u{feff}').unwrap_or(text).to_owned();
     decode_utf_16(&os_text::decode(text)).unwrap_or_else(without_bom)

@@ -35,7 +35,7 @@ pub enum EnsembleError {
         /// What a valid value looks like.
         reason: String,
     },
-    /// A resource or time option contains a placeholder that cannot be expanded.
+    /// A resource or time option contains a placeholder that cannot be filled in.
     #[error("the placeholder in {option} cannot be expanded: {reason}")]
     Unfilled {
         /// The option and its value as typed.
@@ -72,13 +72,14 @@ pub enum EnsembleError {
         "two different inputs would be called {0}; give one another name with --input-from TASK:OUTPUT=NAME"
     )]
     ConflictingInputName(RelPath),
-    /// An `--in-place` task, which runs in the user's directory, takes another task's output as an
-    /// input.
+    /// An input made by another task (`--input-from`) is combined with `--in-place`, which runs the
+    /// task in the user's directory.
     #[error(
         "--in-place copies no files, so it cannot be used with --input-from; use --after, and let both tasks run in place"
     )]
     MadeInPlace,
-    /// An `--in-place` task names a predecessor's output that has not been downloaded yet.
+    /// A predecessor's output has not been downloaded yet, and cannot be passed directly to an
+    /// `--in-place` task.
     #[error(
         "{name} is an output of {task} that is not here yet, and --in-place copies no files: wait for that task first, or let both steps run in place"
     )]
@@ -108,7 +109,7 @@ pub enum EnsembleError {
         /// The number of tasks that `--after-each` names.
         predecessors: u64,
     },
-    /// Results cannot be written to a directory.
+    /// Results cannot be placed in the output directory.
     #[error("cannot write results to {}: {source}; choose another directory with --output-dir", path.display())]
     Place {
         /// The directory, or the file that blocks its creation.

@@ -1,8 +1,8 @@
 //! Infers which files a task should get from the tasks that it depends on, its *predecessors*.
 //!
-//! For example, one command (a *step*) declares the output `a.bam`, and a dependent step runs
-//! `samtools index a.bam`. The second task then gets the first task's output instead of a stale
-//! local copy.
+//! A user submits a pipeline in *steps*, one command each, without waiting for results in between.
+//! Suppose that step 1 declares the output `a.bam`, and step 2 runs `samtools index a.bam`. The
+//! local `a.bam` is still missing or stale, so step 2 must get the file directly from step 1.
 //!
 //! Such a file is called *passed*. The command or `--input` must name the file, and a direct or
 //! indirect predecessor must declare it as an output. The declared outputs come from this
@@ -41,8 +41,8 @@ pub(super) struct PassedFiles {
     writers: HashMap<String, Option<TaskId>>,
     /// The outputs of the tasks that the predecessors depend on, directly or indirectly.
     ancestors: OutputIndex,
-    /// The files that earlier runs downloaded. Loaded only if a predecessor declares a pattern or
-    /// `--output .`.
+    /// The files that earlier runs downloaded, to tell old results from the user's own files.
+    /// Loaded only if a predecessor declares a pattern or `--output .`.
     earlier_downloads: Deliveries,
     current_dir: PathBuf,
 }
@@ -55,8 +55,8 @@ struct OutputIndex {
     /// Outputs by their name in the task's own directory, its *sandbox*. The value is `None` if
     /// several tasks declare the name.
     by_name: BTreeMap<String, Option<Output>>,
-    /// The tasks that declare each output pattern. For `--output-dir out --output '*.bam'`, the
-    /// keys are `("out/", "*.bam")` and `("", "*.bam")`.
+    /// The tasks that declare each `(directory, pattern)`. `--output-dir out --output '*.bam'` has
+    /// two keys: `("out/", "*.bam")` for the destination, and `("", "*.bam")` for the sandbox.
     patterns: BTreeMap<(String, String), Vec<TaskId>>,
 }
 
@@ -125,6 +125,7 @@ impl Ensemble {
     }
 
     /// Warns if tasks get local files although a predecessor may write newer versions.
+    /// `in_place_task` is an unfinished predecessor that runs directly in the user's directory.
     fn warn_of_local_copies(&self, unrecorded_tasks: &TaskSet, in_place_task: Option<TaskId>) {
         // Warn only if tasks have uploaded inputs, because otherwise they cannot read a stale file.
         let has_files = self.in_place().is_none() && !self.planned_inputs(0).is_empty();
@@ -159,8 +160,8 @@ impl Ensemble {
             .collect()
     }
 
-    /// Returns the outputs of earlier steps that have not yet been downloaded below `current_dir`. If
-    /// several steps declare a path, the last step wins.
+    /// Indexes the indirect predecessors' outputs that belong below `current_dir` but have not been
+    /// downloaded. If several steps declare a path, the last step wins.
     fn index_ancestors(
         &self,
         client: &Client,
@@ -184,6 +185,8 @@ impl Ensemble {
             let is_passed = !direct_predecessors.contains(task)
                 && !self.skipped_predecessors.contains(task)
                 && !recorded_task.run.start.is_in_place;
+            // Ordinary outputs are downloaded when the task's `end` is recorded. Outputs that are
+            // kept at a site are never downloaded.
             let master_outputs = planned
                 .outputs
                 .iter()
@@ -266,8 +269,8 @@ impl Ensemble {
         })
     }
 
-    /// Warns if a task will get a stale local file. Files cannot be passed to an option that
-    /// renames or unpacks them, or that takes a byte range.
+    /// Warns if an input option renames, unpacks or takes a byte range of a predecessor's output.
+    /// Such an input cannot be passed, so the task gets the stale local file.
     fn warn_of_stale_inputs(&self, indexes: &[&OutputIndex], row: &Row) {
         for path in self
             .inputs

@@ -19,12 +19,12 @@ pub struct SubmitHistory<'a> {
     former: Vec<SubmittedTasks>,
 }
 
-/// Lost tasks whose outcomes the user has not received.
+/// Lost tasks for which the user has received neither an outcome nor a report of the loss.
 #[derive(Debug, Default)]
 pub struct UnreportedLosses {
     /// Lost tasks of the master that received the last submit.
     pub latest: TaskSet,
-    /// Lost tasks of earlier projects with the same name.
+    /// Lost tasks of the masters that had the project's name before it.
     pub earlier: TaskSet,
 }
 

@@ -1,12 +1,15 @@
 //! The primary master's side of replication to a standby master.
 //!
-//! This module drives the `Primary` state machine, which tracks the standby and maintains the
-//! catalog's record of which master is the primary. It shares the feed (`MirrorFeed`) with the
-//! master's event loop. The event loop adds journal records to the feed, and this module sets how
-//! far those records may be acknowledged.
+//! A standby mirrors the primary's journal, so that it can take over the project. While it may take
+//! over, the primary must not acknowledge a record that the standby lacks. The master's event loop
+//! therefore adds its records to a shared `MirrorFeed`, and this module sets the limit up to which
+//! they may be acknowledged.
 //!
-//! The module also fences (stops) the master when a successor appears, that is, another process
-//! that has taken over the project.
+//! The limit comes from the `Primary` state machine, which this module drives. That machine also
+//! maintains the catalog entry that says which master is the primary.
+//!
+//! When another process (a successor) takes over the project, this module fences (stops) the
+//! master.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -47,6 +50,7 @@ pub(in crate::daemon) struct PrimarySetup<'a> {
     pub config: PrimaryConfig,
     /// The catalog that stores the primary's record. A standby requires a catalog.
     pub catalog: Option<CatalogClient>,
+    /// The file that records whether this master is alone, paired with a standby, or replaced.
     pub role: RoleFile,
     pub owner: &'a str,
     pub store: &'a Arc<ContentStore>,
@@ -102,8 +106,8 @@ pub(super) enum Event {
     /// The project's owner asks for a hand-over to the standby. On failure the reason is sent back;
     /// on success the sender is dropped.
     HandOver(oneshot::Sender<CopyRefusal>),
-    /// The project's owner is about to stop this process. The sender is dropped once no standby can
-    /// take over.
+    /// The project's owner is about to stop this process, which must not trigger a take-over. The
+    /// sender is dropped once no standby can take over.
     PrepareStop(oneshot::Sender<()>),
 }
 
@@ -249,9 +253,8 @@ impl PrimaryTasks {
     pub async fn end_replaced(mut self, successor: &SuccessorNotice) -> bool {
         self.tasks.stop().await;
         if matches!(successor, SuccessorNotice::Lock(_) | SuccessorNotice::Name) {
-            // Leave the role file alone. If the lock was lost, the successor now owns the
-            // directory. If only the name was lost, no other master has run with a copy of this
-            // state.
+            // Leave the role file alone. If the journal's lock was lost, the successor now owns the
+            // directory. If an unrelated project took the name, this state is still up to date.
             return false;
         }
         let replaced = CopyRole::Replaced(successor.to_string());
@@ -347,8 +350,8 @@ struct PrimaryDriver {
     stop_replies: Vec<oneshot::Sender<()>>,
     /// The standby may not take over before this time, because the owner is stopping the project.
     stopping_until: Time,
-    /// When to redirect users to the catalog next, if an unresponsive standby is still blocking
-    /// acknowledgements.
+    /// When to redirect users to the catalog next, to look for a successor. Applies only while an
+    /// unresponsive standby blocks acknowledgements.
     next_redirect: Time,
 }
 
@@ -400,9 +403,9 @@ impl PrimaryDriver {
                     link,
                     host,
                     position,
-                    commands: orders,
+                    commands,
                 }) => {
-                    self.links.insert(link, (host, orders));
+                    self.links.insert(link, (host, commands));
                     PrimaryInput::Connected { link, position }
                 }
                 Some(Event::PrepareStop(reply)) => {
@@ -539,7 +542,8 @@ impl PrimaryDriver {
 
 /// Capacity of the channels for events and new connections.
 pub(super) const EVENTS_MAX: usize = 256;
-/// How often a master that cannot acknowledge requests redirects its users to the catalog.
+/// How often a master that cannot acknowledge requests disconnects its users, so that they look for
+/// a successor in the catalog.
 const REDIRECT_INTERVAL: Span = Span::secs(5);
 /// How long an announced stop prevents a take-over.
 const STOP_TIMEOUT: Span = Span::secs(60);
