@@ -174,8 +174,8 @@ fn small_site_disk_processes_inputs_in_turn() {
     read_eight_inputs(&fixture, &address);
 }
 
-/// A worker processes eight inputs although its disk holds only three, including the sandbox copy
-/// (guarantees W4 and X7).
+/// A worker processes eight inputs although its disk holds only three files of that size, and the
+/// copy in a task's sandbox counts as one of the three (guarantees W4 and X7).
 #[test]
 fn small_worker_disk_processes_inputs_in_turn() {
     let fixture = Fixture::new();
@@ -289,6 +289,7 @@ fn local_run_succeeds_when_total_files_exceed_the_disk() {
     for (n, name) in (0..).zip(&names) {
         fixture.write(name, contents(n));
     }
+    // Each of the six 8 MiB inputs fits on the disk, but this 48 MiB input does not.
     fixture.write("large", contents(9).repeat(6));
 
     let result = fixture
@@ -303,6 +304,7 @@ fn local_run_succeeds_when_total_files_exceed_the_disk() {
     };
     assert!(result.stderr.contains(&refusal.to_string()), "{result:?}");
 
+    // Outputs may also add up to more than the disk's size.
     let line = "run --workers 2 --array 1-4 --output {}.out 'yes {} | head -c 12M > {}.out; true'";
     fixture.run(line, LONG).ended_with(0);
     for task in 1..=4 {
@@ -361,6 +363,7 @@ fn site_outputs_do_not_block_a_full_site() {
         fixture.run(line, SOON).ended_with(0);
     }
 
+    // Each 4,000,000-byte file has 2,000,000 lines if it is complete.
     assert_eq!(
         fixture.run("wait", LONG).ended_with(0).stdout,
         "2000000\n".repeat(8)

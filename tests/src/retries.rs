@@ -28,6 +28,7 @@ fn retry_keeps_the_original_environment() {
     ] {
         with_seed(seed, format!("submit {options} -- {script}")).ended_with(0);
     }
+    // Task 4 is cancelled before it runs. The other tasks fail because `repaired` is missing.
     fixture.run("cancel 4", SOON).ended_with(0);
     let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
     fixture.run("wait all", SOON).ended_with(1);
@@ -94,8 +95,10 @@ fn retry_reuses_a_predecessors_output_unless_it_is_retried_too() {
     fixture.run("wait all", SOON).ended_with(1);
     fixture.write("x", "local\n");
 
+    // Task 3, the retry of the failed task 2, reads the `x` from task 1 and not the user's file.
     fixture.run("retry", SOON).ended_with(0);
     assert_eq!(fixture.run("wait last", SOON).ended_with(1).stdout, "bad\n");
+    // When both tasks are retried, the reader gets the new `x`.
     fixture.write("make", "echo good > x");
     assert_eq!(fixture.run("retry 1 3", SOON).ended_with(0).stdout, "4-5\n");
     assert_eq!(fixture.run("wait 5", SOON).ended_with(0).stdout, "good\n");
@@ -170,8 +173,8 @@ fn out_of_memory_retry_is_capped_at_the_eligible_workers_size() {
         "small",
         format!("worker {address} --name small --memory 75M --feature licence"),
     );
-    // The first attempt holds its memory until it is killed, because the worker may enforce the
-    // limit only by polling.
+    // The task uses 60 MB, and `$MEMORY` is its limit in MB. If the limit is too low, the task
+    // holds its memory until it is killed, because the worker may enforce limits only by polling.
     let script = sh(
         "dd if=/dev/zero bs=60M count=1 2>/dev/null | sleep $((MEMORY < 60 ? 600 : 1)); echo $MEMORY",
     );
@@ -181,7 +184,8 @@ fn out_of_memory_retry_is_capped_at_the_eligible_workers_size() {
         SOON,
     );
 
-    // The retry of task 1 gets 75 MB, which is all that the only worker with `licence` has.
+    // The first line is the task's number. The second is the retry's memory limit: 75 MB, which is
+    // all that the only worker with `licence` has.
     assert_eq!(result.ended_with(0).stdout, "1\n75\n");
 }
 
@@ -245,5 +249,6 @@ fn retry_separates_corrections_from_failed_output_in_one_directory() {
     fixture.run("retry", SOON).ended_with(0);
 
     fixture.run("wait last", SOON).ended_with(0);
+    // The retry got the corrected script but the original log, so `step` appears only once.
     assert_eq!(fixture.read("run/log"), "start\nstep\n");
 }

@@ -103,6 +103,7 @@ fn each_view_counts_the_tasks_that_run_behind_a_nested_foreman() {
     let federation = start(&hosts);
     let (owner, observer) = (&federation.owner, &federation.observer);
     let running = fill_workers(&federation);
+    // Add a task that waits for the last of the 22 tasks.
     owner.output("submit --project p --after 22 true");
 
     let text = observer.output("status --project p");
@@ -155,7 +156,8 @@ fn each_view_counts_the_tasks_that_run_behind_a_nested_foreman() {
     check_pages(&Pages::serve(observer.muster("web --project p")));
 }
 
-/// Checks the pages and metrics of project `p` while 5 tasks are running and 18 are waiting.
+/// Checks the pages and metrics of project `p` while 5 tasks are running on all 11 cores. Another
+/// 18 tasks are waiting: 17 in the queue, and one for its predecessor.
 fn check_pages(pages: &Pages) {
     let metrics = pages.get("/metrics");
     for line in [
@@ -181,6 +183,7 @@ fn check_pages(pages: &Pages) {
             .get("/tasks?state=running&site=lab")
             .contains("3 tasks, starting")
     );
+    // `submit=3` selects the submit that begins with task 3.
     assert!(
         pages
             .get("/tasks?state=open&submit=3")
@@ -220,6 +223,7 @@ fn an_observer_gets_events_history_and_failures_also_after_a_restart() {
 
     let pages = Pages::serve(observer.muster("web"));
 
+    // Without `--project`, the pages of each project are under `/p/PROJECT/`.
     let overview = pages.get("/p/p/");
     for expected in [
         "exit code 3",
@@ -260,6 +264,7 @@ fn a_silent_site_is_a_warning_and_its_tasks_are_not_counted_as_running() {
     let page = until("the catalog is shown", SOON, || {
         Some(pages.get("/federation")).filter(|page| page.contains("leader"))
     });
+    // The list of warnings is still empty.
     assert!(
         page.contains("<p>None.</p>") && page.contains("1 worker, 6 of 6 cores"),
         "{page}"
@@ -318,6 +323,7 @@ fn a_nested_site_has_its_own_workers_and_is_named_when_it_is_silent() {
         workers.stderr.contains("no answer from lab/"),
         "{workers:?}"
     );
+    // The worker at `campus` is still listed, with 5 of its 5 cores in use.
     assert!(
         workers.stdout.contains("w-campus,campus,") && workers.stdout.contains(",,,5,5,"),
         "{workers:?}"
@@ -341,6 +347,7 @@ fn speculative_copy_does_not_distort_task_counts() {
         owner.start(name, line)
     });
     let owner = &owner;
+    // After twelve quick tasks, the blocked task 13 looks slow and gets a speculative copy.
     owner.output("submit --project p --wait --category c --speculate --array 1-12 -- true");
     submit_gated(owner, "--category c --speculate");
     until_true("task 13 runs on both workers", LONG, || {
@@ -348,6 +355,7 @@ fn speculative_copy_does_not_distort_task_counts() {
         workers.matches("\"task\":13").count() == 2
     });
 
+    // Tasks 14 to 16 stay queued, because no worker has a GPU.
     owner.output("submit --project p --gpus 1 --array 1-3 -- true");
 
     let status = owner.status("p").unwrap();
@@ -406,6 +414,7 @@ fn federation_page_warns_of_a_paused_pool() {
     until_true("the warning ends", LONG, || !is_warned());
 }
 
+/// Tests guarantee F6 in `docs/reference/guarantees.md`.
 #[test]
 fn f6_project_sees_only_the_count_of_other_projects_tasks() {
     let hosts = Hosts::new();
@@ -422,6 +431,7 @@ fn f6_project_sees_only_the_count_of_other_projects_tasks() {
         workers.iter().all(|worker| worker["tasks"] == json!([])),
         "{workers:?}"
     );
+    // Index 1 is `lab`, which runs three tasks of project `p`.
     assert_eq!(workers[1]["tasks_of_other_projects"], 3);
     assert_eq!(
         federation.observer.status("q").unwrap()["activity"][1]["running"],

@@ -97,6 +97,7 @@ pub async fn squeue(mut args: Args) -> Result<u8> {
         states: or_unfinished_states(args.states),
     };
     let mut jobs = with_client(async |client| selection.candidates(client).await).await?;
+    // An unknown job is an error only if it is the only job that was asked for.
     ensure!(
         !jobs.is_empty() || selection.ids.numbers().count() != 1,
         "Invalid job id specified"

@@ -92,7 +92,7 @@ impl StoreThreads {
         self.pool.drop_on_pool(value)
     }
 
-    /// Completes when the disk has stalled and no transfer has made progress for [`BUSY_TIMEOUT`].
+    /// Completes when the disk has stalled and no IO job has finished for [`BUSY_TIMEOUT`].
     pub(crate) async fn wait_for_stall(&self) {
         loop {
             let jobs_before = self.finished_jobs.load(Relaxed);

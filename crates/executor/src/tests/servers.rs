@@ -135,6 +135,7 @@ fn server_is_killed_if_not_reusable_or_it_leaks_processes() {
     let world = World::new("leaves");
     let marker = unique_marker("leaves");
     let mut supervisor = world.supervisor(0);
+    // A double fork leaves behind a process that is no longer the server's child.
     let start_daemon = "if os.fork() == 0:\n  if os.fork() == 0:\n    os.setsid(); time.sleep(1000)\n  os._exit(0)\nos.wait()";
     for script in ["stays = 0", start_daemon] {
         let mut run = call(&[script]);
@@ -261,12 +262,13 @@ fn an_idle_server_and_its_child_end_with_the_fork_server() {
     let world = World::confined("server-orphan", Confinement::Subreaper);
     let mut supervisor = world.supervisor(0);
     let marker = unique_marker("server-orphan");
-    // The server answers, and its forked child keeps sleeping in a new session.
+    // The function server answers, and its forked child keeps sleeping in a new session.
     let mut run = call(&["os.fork() or (os.setsid(), time.sleep(1000))"]);
     run.environment.push(("MARK".into(), marker.clone()));
     assert_eq!(supervisor.run(&run).reason, ExitReason::Exited(0));
     assert_eq!(find_marked_processes(&marker).len(), 2);
 
+    // The fork server is the process that starts the slots' supervisors.
     send_signal(world.fork_server_pid(), Signal::KILL);
 
     assert_eq!(supervisor.receive(), None);

@@ -74,9 +74,8 @@ impl BacklogReports {
     }
 
     fn report(&mut self, leases: &mut SiteLeases, parents: &ParentLinks, out: &mut Vec<Effect>) {
-        // A template holds the options that many tasks share, and a class is the scheduler's ID for
-        // a template. A class is unfit if its tasks are small enough for a free shape but cannot
-        // start there, for example because the worker lacks a required feature.
+        // Some tasks are small enough for a free shape but cannot start there, for example because
+        // the worker lacks a required feature. The report lists them as unfit.
         let (mut free, unfit_classes) = leases.sched.free_shapes(leases.classes.values().copied());
         subtract_staging(leases, &mut free);
         let shapes = free.largest();
@@ -92,6 +91,8 @@ impl BacklogReports {
         let mut previous_reports = std::mem::take(&mut self.last_sent);
         for (master, link) in parents.routes() {
             let keys = waiting.remove(&master).unwrap_or_default();
+            // Translate the scheduler's class IDs into this master's template IDs. Both identify
+            // a set of task options.
             let templates = leases
                 .classes
                 .range((master, TemplateId(0))..)

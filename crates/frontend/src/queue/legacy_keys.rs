@@ -1,8 +1,12 @@
-//! Task keys in wire version 9, where the client looks up keys instead of the master. A key lets a
-//! restarted application reuse an earlier task instead of running it again.
+//! Task keys for masters of wire version 9.
 //!
-//! The master stores the keyed tasks of one user and category as one *submit*, a group in which
-//! each task has a row number and a digest. The submit has its own id, the `SubmitKey`.
+//! An application can give a task a key, so that after a restart it finds the earlier task instead
+//! of running it again. A version 9 master cannot look up keys, so the client does it.
+//!
+//! The client puts all keyed tasks of one user and category into one *submit*, a group for which
+//! the master stores a row number and a 64-bit digest per task. The high bits of the digest are a
+//! hash of the task's key. To look up a key, the client downloads the submit and compares these
+//! bits. A `SubmitKey` is the id of a submit, and is not a task key.
 //!
 //! Tasks that were stored in this form can be resumed at a master of any version. New tasks are
 //! submitted this way only to a version 9 master.
@@ -30,8 +34,7 @@ pub(super) struct LegacyKeys {
 #[derive(Debug, Default)]
 struct KeyedSubmit {
     /// The earlier tasks whose results have not been collected. Maps the hash of a task's key to
-    /// the task's full digest, id and state. The hash is the high bits of the digest (see
-    /// `digest_of`).
+    /// the task's full digest, id and state.
     earlier: BTreeMap<u64, (u64, TaskId, KnownState)>,
     next_row: u64,
 }
@@ -41,7 +44,7 @@ struct KeyedSubmit {
 pub(super) enum EarlierTask {
     /// No earlier task has the key.
     None,
-    /// The earlier task is reused.
+    /// The application continues with the earlier task instead of submitting a new task.
     Continued(TaskId),
     /// The earlier task is replaced. It has failed, its options differ, or one of its predecessors
     /// has since been submitted again.
@@ -168,8 +171,8 @@ fn submit_key(template: &Template) -> SubmitKey {
 /// Returns the digest of a keyed task. The high bits hash the key, and the low bits hash the
 /// command and options.
 ///
-/// Inputs are left out. An input that first came from a predecessor may be a local file when the
-/// application runs again.
+/// Inputs are left out, because the digest must stay the same when the application runs again. An
+/// input that first came from a predecessor may be a local file by then.
 fn digest_of(task: &PendingTask) -> Option<u64> {
     let (key, body) = (task.key.as_ref()?, &task.body);
     let options = Template {

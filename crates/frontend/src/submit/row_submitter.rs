@@ -1,8 +1,7 @@
 //! Submits the tasks of one command (its *ensemble*) in order.
 //!
-//! Each task comes from one *row* of arguments. The master counts rows from 0, and
-//! `Ensemble::number_of` counts them from 1. A task's *position* is its index among the tasks to
-//! submit, which differs from its row if a resume skips tasks.
+//! Each task comes from one *row* of arguments. A task's *position* is its index among the tasks to
+//! submit. For example, if a resumed command skips rows 0 to 4, then row 5 is at position 0.
 //!
 //! Consecutive rows with equal resources and time limits share a *template*, their common settings.
 //!
@@ -74,6 +73,8 @@ impl<'a> RowSubmitter<'a> {
                 .await?;
             (positions, ranges)
         };
+        // `number_of` counts rows from 1 and the master counts from 0, so the highest number is the
+        // master's next row.
         let end = positions
             .iter()
             .map(|position| self.ensemble.number_of(*position))
@@ -111,6 +112,8 @@ impl<'a> RowSubmitter<'a> {
                 if std::mem::replace(&mut previous_request, request) != request {
                     bytes += template_bytes;
                 }
+                // Rows matter only if the master records them under a submit. Add 1 because
+                // `number_of` counts from 1.
                 let is_next_row = self.template.submit.is_none()
                     || self.next_row.map(|next| next + offset + 1)
                         == Some(self.ensemble.number_of(*position));
@@ -150,7 +153,7 @@ impl<'a> RowSubmitter<'a> {
     ) -> Result<Vec<TaskRange>, ClientError> {
         let (template, options) = (self.template_with(request), &mut self.options);
         let row_numbers = positions.iter().filter(|_| template.submit.is_some());
-        // Each pair is a row and its digest, which is left at 0.
+        // Each pair is a row, counted from 0, and a task digest. A digest of 0 means none.
         let row_numbers = row_numbers.map(|position| (self.ensemble.number_of(*position) - 1, 0));
         let tasks = NewTasks {
             amends: positions
@@ -181,16 +184,16 @@ fn join_parts(positions: &[u64], ranges: &[TaskRange]) -> Vec<SubmittedPart> {
     let ids = ranges.iter().flat_map(|(first, last)| first.0..=last.0);
     let mut parts: Vec<SubmittedPart> = Vec::new();
     let mut next = None;
-    for (&row, id) in positions.iter().zip(ids) {
+    for (&position, id) in positions.iter().zip(ids) {
         match parts.last_mut().and_then(|part| part.ranges.last_mut()) {
-            Some((_, last)) if next == Some((row, id)) => *last = TaskId(id),
+            Some((_, last)) if next == Some((position, id)) => *last = TaskId(id),
             Some(_) | None => parts.push(SubmittedPart {
-                first_row: row,
+                first_row: position,
                 ranges: vec![(TaskId(id), TaskId(id))],
                 unreadable: Vec::new(),
             }),
         }
-        next = Some((row + 1, id + 1));
+        next = Some((position + 1, id + 1));
     }
     parts
 }

@@ -1,8 +1,7 @@
 //! The stage and the attempt counters of each open (unfinished) task.
 //!
 //! This state is kept only in memory. It therefore covers only the current *epoch*, the time since
-//! the master last started. A *child* is a worker or foreman. A *template* holds a task's settings,
-//! and a *variant* is a copy of a template with adjusted resources.
+//! the master last started.
 
 use muster_proto::{AttemptId, AttemptNo, Epoch, TaskId, TemplateId};
 use muster_sched::{ArrivingResult, ChildId, RunClock, SeqMap};
@@ -21,14 +20,15 @@ pub(crate) struct LiveTask {
     pub attempts: u32,
     /// How many of `attempts` were created before the task's options were last updated.
     pub outdated_attempts: u32,
-    /// The CPU request, in millicores, of the last attempt before that update.
+    /// The CPU request, in millicores, of the last of the `outdated_attempts`.
     pub outdated_cores_milli: u32,
-    /// How many of `attempts` a child returned without starting them.
+    /// How many of `attempts` a child (a worker or foreman) returned without starting them.
     pub returned: u32,
     /// How many times a site has started the task without a new lease, for example while the master
     /// was unreachable. Not included in `attempts`.
     pub site_runs: u8,
-    /// The variant that the task uses because an earlier attempt ran out of a resource.
+    /// A copy of the task's template (its settings) with adjusted resources. Set after an attempt
+    /// has run out of a resource.
     pub variant: Option<TemplateId>,
     /// The number of consecutive attempts that requested a restart without saving a checkpoint.
     pub unsaved_restarts: u8,
@@ -85,7 +85,7 @@ impl LiveTasks {
         self.get(task).map(|live| &live.stage)
     }
 
-    /// Returns the child that holds an attempt at a task, or its result.
+    /// Returns the child that holds the task's current attempt, or whose result is arriving.
     pub fn holder_of(&self, task: TaskId) -> Option<ChildId> {
         Some(self.stage_of(task)?.attempt()?.1)
     }
@@ -182,7 +182,7 @@ impl LiveTasks {
         self.0.remove(&task)
     }
 
-    /// Marks an attempt as finished, if its task is back in the queue. Called when the attempt's
+    /// Marks an attempt as closed, if its task is back in the queue. Called when the attempt's
     /// result is acknowledged. A disconnected child may still be running a copy of the attempt, and
     /// that copy must not become the task's lease.
     pub(super) fn close_attempt(&mut self, state: &DurableState, attempt: AttemptId) {

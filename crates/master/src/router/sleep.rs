@@ -1,5 +1,8 @@
 //! Notices that the master's own process slept (was suspended). Sites cannot reconnect to a
 //! sleeping master, so that time must not count towards their timeouts.
+//!
+//! The master sets itself a timer, the *heartbeat*. If the timer fires far too late, the process
+//! must have slept.
 
 use muster_proto::machine::Deadline;
 use muster_proto::{Span, Time};
@@ -8,7 +11,7 @@ use super::Master;
 
 impl Master {
     /// If the process slept, extends the timeouts for disconnected sites by that time. For example,
-    /// a heartbeat tick that comes 60 s late extends them by 60 s.
+    /// a heartbeat that comes 60 s late extends them by 60 s.
     pub(super) fn discount_sleep(&mut self, now: Time) {
         let Some(due) = self.next_heartbeat.take_if(|due| *due <= now) else {
             return;
@@ -21,8 +24,7 @@ impl Master {
         }
     }
 
-    /// Schedules regular ticks while the master waits for a site, so that a late tick shows that
-    /// the process slept.
+    /// Schedules the next heartbeat, but only while a timeout for a site is running.
     pub(super) fn schedule_heartbeat(&mut self, now: Time) {
         let is_waiting = self.attempts.leases.children.deadline().is_some()
             || self.attempts.queues.recovery().is_some()

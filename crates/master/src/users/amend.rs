@@ -23,8 +23,8 @@ use crate::durable::snapshot::ITEM_BYTES;
 use crate::journal::MasterJournal;
 use crate::{Amended, DurableState, Effect, MasterEvent};
 
-/// Replaces the inputs of `person`'s failed tasks. `new_template` has the new shared inputs, and `tasks`
-/// has the new inputs of each task.
+/// Replaces the inputs of `person`'s failed tasks. `new_template` has the new shared inputs, and
+/// `tasks` has the new inputs of each task.
 pub(crate) fn amend_tasks(
     journal: &mut MasterJournal,
     variants: &mut Variants,
@@ -97,8 +97,8 @@ pub(crate) fn change_options(
     }
 }
 
-/// Journals the new bodies of failed tasks, and their new template if `amended` differs from
-/// `template_id`.
+/// Journals the new bodies of failed tasks. If `amended` differs from their current template,
+/// `template_id`, it is journalled too, under a new id.
 fn record_amended(
     journal: &mut MasterJournal,
     variants: &mut Variants,
@@ -125,7 +125,8 @@ fn record_amended(
 
 impl DurableState {
     /// Returns whether a failed task returned an output with the same name as one of its inputs.
-    /// The outputs are then kept, so that a retry does not mistake that file for a corrected input.
+    /// If so, the master remembers the outputs after delivering them, so that a retry does not
+    /// mistake that file for a corrected input.
     pub(crate) fn has_returned_input(&self, task: TaskId, run_result: &RunResult) -> bool {
         let names: BTreeSet<&RelPath> = run_result.file_names().collect();
         self.failed.get(task).is_some_and(|failed| {
@@ -166,7 +167,8 @@ fn amended_body(
     }
 }
 
-/// Returns whether the user's file `name` may have been written by the failed task.
+/// Returns whether the user's file `name` may have been written by the failed task, judging only by
+/// the task's declared outputs.
 ///
 /// Such a file must not become an input. The retry would repeat part of the work or, if the file is
 /// a checkpoint, skip the earlier steps.
@@ -195,9 +197,11 @@ fn may_be_task_output(template: &Template, body: &TaskBody, name: &RelPath) -> b
     })
 }
 
-/// Returns the names of the `inputs` that are really `outputs` of a failed task. A task with many
-/// outputs returns them in an archive, whose contents the master does not know. In that case,
-/// inputs are matched against the declared output names.
+/// Returns the names of the `inputs` that have the same name and contents as one of the `outputs`
+/// that a failed task returned.
+///
+/// A task with many outputs returns them in an archive, whose contents the master does not know. In
+/// that case, inputs are also matched against the declared output names.
 fn returned_inputs(
     template: &Template,
     body: &TaskBody,

@@ -28,8 +28,8 @@ pub struct Demand {
     pub tasks: Vec<WaitingTasks>,
     /// The hosts on which users have forbidden new tasks (`muster drain`).
     pub drained: Vec<String>,
-    /// Tells pools what their recent batch jobs have provided. Each entry is a job's name, and the
-    /// resources and limits of the worker in that job.
+    /// A sample of recent workers, from which pools learn what their batch jobs really provide.
+    /// Each entry is a job's name, and the resources and limits of the worker in that job.
     pub samples: Vec<(String, WorkerLimits)>,
 }
 
@@ -58,11 +58,12 @@ pub struct WaitingTasks {
     pub is_estimate: bool,
     /// The person who submitted the tasks, or `None` for the project's owner.
     pub submitter: Option<String>,
-    /// The directory in which the tasks run, identified by [`crate::fit::place_id`].
+    /// The directory in which the tasks run, identified by [`crate::fit::place_id`]; 0 if they run
+    /// in sandboxes.
     pub place: u64,
     /// The hosts and sites to avoid, because of `--exclude` or because the tasks fail there.
     pub excluded: Vec<String>,
-    /// The time that a worker must have left.
+    /// How much time a worker needs to have left before its batch job ends.
     pub time_need: Option<TimeNeed>,
     /// The master that owns the tasks. Together with `priority`, `submitter` and `first`, it
     /// determines the scheduling order.

@@ -96,12 +96,12 @@ impl HostFaultChecker {
         if !has_failed
             || failure_times.iter().any(|at| *at < fault_free_since)
             || !needs_only_a_slot(submitted)
-            // Batch jobs are never moved, because a batch system runs a job's script only once.
+            // Tasks from `sbatch` are never moved, because Slurm runs a job's script only once.
             || submitted.template.batch_job.is_some()
         {
             return;
         }
-        let (runs, tries) = (
+        let (runs, runs_without_moves) = (
             failure_times.len(),
             usize::from(submitted.template.policy.retries) + 1,
         );
@@ -119,9 +119,9 @@ impl HostFaultChecker {
                     "{key} fails after {runs} run(s) without its program; worker {worker} has it"
                 )
             }
-            // No worker has the program, and the task ran too often. It may run once per try and
-            // once per move. Each loss resets the count of moves, and so allows `moves_max` more.
-            None if runs > tries + moves_max * (losses + 1) => {
+            // No worker has the program, and the task ran too often. Each move allows one extra
+            // run. Each loss resets the count of moves, and so allows another `moves_max` moves.
+            None if runs > runs_without_moves + moves_max * (losses + 1) => {
                 format!("{key} has run {runs} times, although no host has its program")
             }
             Some(_) | None => return,

@@ -1,9 +1,11 @@
-//! Invitations: one-time permissions to get a certificate.
+//! Invitations: permissions to get a certificate from the federation's certificate authority.
 //!
-//! An invitation is a token with a 128-bit secret, from which the invited host derives a key. That
-//! key's digest is the invitation's ID. The authority's directory has one file for each remaining
-//! use: `ID.0`, `ID.1` and so on. Redeeming the invitation renames one file to `ID.for-KEY`, where
-//! `KEY` is the digest of the new member's key.
+//! The invited host receives a token with a 128-bit secret, and derives a one-time key from the
+//! secret. The digest of that key is the invitation's ID.
+//!
+//! An invitation has a fixed number of uses. The authority's directory has one file for each
+//! remaining use: `ID.0`, `ID.1` and so on. Redeeming the invitation renames one file to
+//! `ID.for-KEY`, where `KEY` is the digest of the new member's own, permanent key.
 
 use std::fs;
 use std::io;
@@ -22,13 +24,13 @@ use super::{Authority, ED25519_PREFIX, IdentityError, applicant_certificate};
 use crate::clock::wall_ms;
 
 /// An invitation token for `muster join`: a secret, the authority, and addresses. Anyone who holds
-/// the token can join once.
+/// the token can join while the invitation has uses left.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Token {
     secret: [u8; SECRET_BYTES],
-    /// The federation's id. Its name is this number in hexadecimal.
+    /// The federation's id. The federation's name is this number in hexadecimal.
     federation: u64,
-    /// A prefix of the digest of the authority's key.
+    /// A prefix of the digest of the authority's key, or of the text in a token from `for_text`.
     authority_digest: [u8; AUTHORITY_BYTES],
     /// Addresses of processes that answer or forward certificate requests.
     pub addresses: Vec<String>,
@@ -117,10 +119,10 @@ impl FromStr for Token {
         let addresses = std::str::from_utf8(rest).map_err(|_| InvalidToken::Damaged)?;
         let mut addresses: Vec<String> = addresses.split(',').map(str::to_owned).collect();
         // The repeated first address marks the end of the replicas; see `Display`.
-        let replicas = (1..addresses.len()).find(|index| addresses[*index] == addresses[0]);
-        replicas.map(|index| addresses.remove(index));
+        let marker_index = (1..addresses.len()).find(|index| addresses[*index] == addresses[0]);
+        marker_index.map(|index| addresses.remove(index));
         Ok(Token {
-            replica_count: replicas.unwrap_or(0),
+            replica_count: marker_index.unwrap_or(0),
             secret: *secret,
             federation: u64::from_be_bytes(*federation),
             authority_digest: *authority,
@@ -130,9 +132,9 @@ impl FromStr for Token {
 }
 
 impl Token {
-    /// Creates a token that is exchanged for `text`, such as a worker's credentials. The
-    /// `authority` field holds the digest of `text` instead of the digest of an authority's key, so
-    /// that the holder can check that it has received the right text.
+    /// Creates a token that is exchanged for `text`, such as a worker's ready-made credentials,
+    /// instead of a new certificate. Its `authority_digest` is the digest of `text`, so that the
+    /// holder can check that it has received the right text.
     pub(super) fn for_text(federation: &str, text: &str) -> Result<Token, IdentityError> {
         let mut secret = [0; SECRET_BYTES];
         key_files::fill_random(&mut secret)?;
@@ -420,8 +422,8 @@ fn read(path: &Path) -> Result<Option<Invitation>, IdentityError> {
     }))
 }
 
-/// Removes invitations that expired more than `EXPIRED_RETENTION_MS` ago. They are kept that long so that a host
-/// can be told that its invitation has expired.
+/// Removes invitations that expired more than `EXPIRED_RETENTION_MS` ago. They are kept that long
+/// so that a host can be told that its invitation has expired.
 fn remove_expired(dir: &Path) {
     for path in files(dir) {
         let expires_ms = read(&path).ok().flatten().map(|known| known.expires_ms);

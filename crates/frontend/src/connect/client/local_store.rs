@@ -1,7 +1,7 @@
 //! Copies files to and from the store of a master on the same host.
 //!
-//! Errors are not reported: a file that cannot be copied is transferred over the connection, which
-//! reports errors.
+//! This is only a shortcut, so failures are not reported. A file that cannot be copied is
+//! transferred over the connection to the master instead.
 
 use std::collections::VecDeque;
 use std::io::{self, Read};
@@ -30,8 +30,8 @@ impl LocalStore {
         LocalStore(Arc::new(store))
     }
 
-    /// Copies `files` into the store, and removes partial copies that killed commands have left there. Files that
-    /// cannot be copied are skipped.
+    /// Copies `files` into the store, and removes partial copies that killed commands have left
+    /// there. Files that cannot be copied are skipped.
     pub(super) async fn put(&self, files: &[(Digest, PathBuf)], sent_bytes: &Arc<AtomicU64>) {
         let store = Arc::clone(&self.0);
         blocking(move || store.remove_leftovers().map_err(io::Error::other))
@@ -145,8 +145,8 @@ fn copy_if_space_allows(
     sent_bytes: &AtomicU64,
 ) -> io::Result<()> {
     if !store.admits_input(bytes + other_bytes) {
-        // Ask the caches on the same disk to evict files, because the master will wait for free
-        // space.
+        // The file will be sent over the connection instead, and the master will then wait for free
+        // space. Ask the caches on the same disk (the neighbours) to evict files.
         for neighbour in store.neighbours() {
             std::fs::File::create_new(neighbour.join(CLEAN_REQUEST_FILE)).ok();
         }

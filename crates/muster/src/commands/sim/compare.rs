@@ -200,9 +200,9 @@ fn parse_reports(path: &str, text: &str) -> Result<Vec<SideSource>, SimError> {
             .map(str::to_owned)
             .collect();
         let has_other_seed = |run: &Value| run["seed"] != report["seed"];
-        let mut known = sides.iter_mut();
+        let mut candidates = sides.iter_mut();
         let matching_side =
-            known.find(|(known, runs)| *known == overrides && runs.iter().all(has_other_seed));
+            candidates.find(|(known, runs)| *known == overrides && runs.iter().all(has_other_seed));
         match matching_side {
             Some((_, runs)) => runs.push(report),
             None => sides.push((overrides, vec![report])),
@@ -247,6 +247,8 @@ mod tests {
             sides.map(|side| side.name).collect()
         };
         assert_eq!(names(&line), ["may"]);
+        // Two reports with the same seed form two sides. Their names then include the fixture's
+        // `--set` value.
         assert_eq!(
             names(&format!("{line}\n\n{line}\n")),
             ["may fast_abort=2"; 2]
@@ -265,6 +267,7 @@ mod tests {
         let good = file("good.json", &line);
         let truncated = file("cut.json", &line[..100]);
         let other = file("other.json", "{\"schema\":\"muster.status/1\"}");
+        // MU0601: unknown scenario. MU0606: nothing to compare. MU0605: not a file of reports.
         for (scenarios, code) in [
             (vec!["nowhere", "nothing"], "MU0601"),
             (vec![good.as_str()], "MU0606"),

@@ -1,5 +1,5 @@
-//! Stops a worker by sending it SIGTERM: after a timeout, at a deadline, or when a lock file is
-//! released.
+//! Makes a worker stop itself with SIGTERM: after an idle timeout, at a deadline, or when a lock
+//! file is released.
 
 use std::time::Duration;
 use std::{fs, thread};

@@ -7,13 +7,14 @@ use muster_proto::outcome::Failure;
 pub(super) enum Symptom {
     /// The task succeeded, or ran for a long time.
     Works,
-    /// The program, or a program, module or library that it needs, is missing or cannot be executed.
+    /// The task's program, or software that the program needs, is missing or cannot be executed.
     CannotStart,
     /// Like `CannotStart`, but after the task had run for a long time.
     LacksProgramLate,
-    /// The task failed immediately for another reason.
+    /// The task failed at once, but not because software is missing.
     AtOnce,
-    /// The task exceeded a limit, lacked an input or was stopped.
+    /// The failure says nothing about the host. For example, the task exceeded a limit, lacked an
+    /// input or was stopped.
     Unrelated,
 }
 

@@ -33,15 +33,14 @@ pub(super) fn measure(scenario: &Scenario, world: &World<RoleMachine, RunMetrics
     let available_core_us =
         (metrics.present_core_us(world.now()) - metrics.core_us_before_submit).max(1) as f64;
     let load_of = |busy_s: f64| (busy_s / makespan_s).clamp(0.0, 1.0);
-    // Watched processors and channels are `(name, ID)` pairs.
     let max_cpu_load = |role: Role| {
         let hosts = metrics
             .watched
             .processors
             .iter()
-            .filter(|processor| world.identity(processor.1).role == role);
+            .filter(|(_, actor)| world.identity(*actor).role == role);
         hosts
-            .map(|processor| load_of(world.processor_seconds(processor.1)))
+            .map(|(_, actor)| load_of(world.processor_seconds(*actor)))
             .fold(0.0, f64::max)
     };
     let worker_load = (attempts.slot_core_us as f64 / available_core_us).min(1.0);
@@ -50,12 +49,12 @@ pub(super) fn measure(scenario: &Scenario, world: &World<RoleMachine, RunMetrics
         .watched
         .processors
         .iter()
-        .map(|processor| (&*processor.0, world.processor_seconds(processor.1)));
+        .map(|(name, actor)| (name.as_str(), world.processor_seconds(*actor)));
     let channels = metrics
         .watched
         .channels
         .iter()
-        .map(|channel| (&*channel.0, world.channel_seconds(channel.1)));
+        .map(|(name, channel)| (name.as_str(), world.channel_seconds(*channel)));
     for (name, busy_s) in processors
         .chain(channels)
         .chain(makespan_lower_bounds(scenario, metrics))
@@ -103,7 +102,8 @@ fn can_be_bottleneck(resource: &ResourceLoad) -> bool {
 }
 
 /// Returns three lower bounds on the makespan that hold for any number of workers, as `(name,
-/// seconds)`: the critical path, the time of the last submit, and the limit on concurrent tasks.
+/// seconds)`: the critical path, the time until the last submit, and the total run time divided by
+/// the limit on concurrent tasks.
 fn makespan_lower_bounds(scenario: &Scenario, metrics: &RunMetrics) -> [(&'static str, f64); 3] {
     let attempts = &metrics.attempts;
     let (mut last_submit, mut concurrency_bound_s) = (Span::ZERO, 0.0_f64);
@@ -120,7 +120,8 @@ fn makespan_lower_bounds(scenario: &Scenario, metrics: &RunMetrics) -> [(&'stati
             &work.category,
             predecessor_end_s.unwrap_or(0.0) + mean_s(&work.category),
         );
-        // Sum the run times. Tasks without a run time in a job list get their category's mean.
+        // Sum the run times. Tasks are either generated or read from a job list. Generated tasks,
+        // and listed jobs without a run time, get their category's mean.
         let generated = work.tasks - work.listed().len() as u64;
         let (mut total_s, kinds) = (generated as f64 * mean_s(&work.category), work.kinds());
         for job in work.listed() {
