@@ -76,7 +76,8 @@ fn disconnected_site_finishes_chains_without_repeats() {
     let fixture = Fixture::new();
     let federation = start(&fixture);
     let (chains, steps) = (3, 20);
-    // Each step adds its own number to the previous step's sum. Step 3 blocks until the gate opens.
+    // A chain's sum starts at the chain's number, and each step adds its own number. Step 3 blocks
+    // until the gate opens.
     for task in 1..=chains * steps {
         let (chain, step) = ((task - 1) / steps, (task - 1) % steps + 1);
         let input = match step {
@@ -156,12 +157,14 @@ fn intermediate_files_stay_at_the_site_and_are_reused() {
     fixture.run(line, LONG).ended_with(1);
 
     open_gate(&fixture);
+    // The second run repeats only `c`, and the third has nothing to do.
     fixture.run(line, LONG).ended_with(0);
     fixture.run(line, LONG).ended_with(0);
 
     assert_eq!(fixture.read("size"), "6000000 750\n");
     assert_eq!(logged_runs(&fixture), ["a", "b", "c", "c"]);
     assert!(!fixture.work().join("b").exists());
+    // Neither `a` (3 MB) nor `b` (6 MB) has crossed the link.
     let traffic = federation.link.passed();
     assert!(traffic.up + traffic.down < 1 << 20, "{traffic:?}");
 }
@@ -179,6 +182,8 @@ fn recomputing_nondeterministic_intermediates_terminates() {
     fixture.write("Makeflow", rules);
     let line = "makeflow --on p --gc ref_cnt";
     fixture.run(line, LONG).ended_with(0);
+    // Rebuilding `left` recomputes the random file `x`, so `both` must be rebuilt too. That in turn
+    // needs `y`, on which `right` depends.
     fs::remove_file(fixture.work().join("left")).unwrap();
 
     fixture.run(line, LONG).ended_with(0);
@@ -206,19 +211,19 @@ fn consumers_rerun_if_a_recomputed_file_differs() {
     until_true("the first reader has ended", SOON, || {
         fixture.work().join("early").exists()
     });
-    let first = fixture.read("early");
+    let checksum_before_loss = fixture.read("early");
 
     federation.lose_files(&fixture);
     open_gate(&fixture);
 
     running.finish(LONG).ended_with(0);
-    assert_ne!(fixture.read("late"), first);
+    assert_ne!(fixture.read("late"), checksum_before_loss);
     assert_eq!(fixture.read("early"), fixture.read("late"));
 }
 
 #[test]
 fn a_workflow_resumes_after_losing_an_intermediate_file() {
-    for (fails_again, options) in [(true, "--gc ref_cnt"), (false, "")] {
+    for (recompute_fails_once, options) in [(true, "--gc ref_cnt"), (false, "")] {
         let fixture = Fixture::new();
         let mut federation = start(&fixture);
         let [gate, broken] =
@@ -230,13 +235,14 @@ fn a_workflow_resumes_after_losing_an_intermediate_file() {
              late: x early\n\ttest -e {gate} && cksum x > late\n"
         );
         fixture.write("Makeflow", rules);
+        // The first run creates `x` and `early`. `late` fails, because the gate is closed.
         fixture
             .run("makeflow --on p --gc ref_cnt", LONG)
             .ended_with(1);
         federation.lose_files(&fixture);
         open_gate(&fixture);
         let line = format!("makeflow --on p {options}");
-        if fails_again {
+        if recompute_fails_once {
             fs::write(&broken, "").unwrap();
             let failed = fixture.run(line.as_str(), LONG).ended_with(1);
             assert!(

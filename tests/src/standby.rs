@@ -173,6 +173,7 @@ fn a_standby_that_is_not_in_sync_takes_over_only_when_it_is_told_to() {
     let mut pair = start(&hosts);
     let owner = &pair.owner;
     owner.output("submit --project p true");
+    // The standby misses task 2, so it knows only one task after the forced takeover below.
     pair.masters[1].kill();
     owner.output("submit --project p true");
     pair.masters[0].kill();
@@ -188,6 +189,7 @@ fn a_standby_that_is_not_in_sync_takes_over_only_when_it_is_told_to() {
         until("the new primary answers", SOON, || owner.status("p"))["tasks"]["submitted"],
         1
     );
+    // The old primary may return only as a standby.
     let refused = pair.hosts[0]
         .run("master --project p --listen 127.0.0.1:0")
         .ended_with(1);
@@ -245,6 +247,7 @@ fn only_the_owner_decides_which_host_may_be_the_standby() {
     let pair = start(&hosts);
     let (owner, [a, b]) = (&pair.owner, &pair.hosts);
 
+    // Host `a` cannot be denied, because it runs the primary.
     let own_host = owner.run("master deny-standby a --project p").ended_with(1);
     owner.output("master deny-standby b --project p");
 
@@ -257,6 +260,7 @@ fn only_the_owner_decides_which_host_may_be_the_standby() {
             .status("p")
             .is_some_and(|status| status["standby"].is_null())
     });
+    // The status suggests a command that allows `b` again. Host `a` may run it, but `b` may not.
     let suggested_command = until("the status names the host", SOON, || {
         let status = owner.output("status --project p");
         Some(status.split_once("muster ")?.1.lines().next()?.to_owned())
@@ -306,6 +310,7 @@ fn submit_resends_files_that_were_lost_with_the_primary() {
         owner.run(format!("status {master_option} --json")).json()["tasks"]["submitted"] == 1
     });
 
+    // The standby still counts as in sync, so it takes over, without the task or its input.
     pair.masters[0].kill();
     pair.catalog.start();
     pair.masters[1].start();
@@ -348,6 +353,8 @@ fn reused_take_over_flag_does_not_replace_the_new_primary() {
     service.kill();
     let task = owner.output("submit --project p echo kept");
 
+    // The standby has taken over. Restart the old primary with its original `--take-over` flag, as
+    // a service manager would.
     service.start();
 
     wait_for_state(owner, "in_sync");

@@ -1,5 +1,6 @@
 //! Site storage: the directories and object stores from which a foreman reads task inputs and to
-//! which it writes outputs. Each is configured under a name and called an *offer*. All calls block.
+//! which it writes outputs. Each is configured under a name and called an *offer*.
+//! Reads and writes block, so `SiteStorage::run` moves them to a thread pool.
 //!
 //! Each file that Muster writes has a *mark*, which records the writer and the version. A directory
 //! backend stores the mark as an extended attribute of the file, and an object store as object
@@ -70,6 +71,7 @@ struct OpenOffer {
     /// Each offer has its own threads, because each may be on a different file system that can
     /// stall independently.
     threads: ThreadPool,
+    /// Detects stalls of a directory's file system. `None` for an object store.
     disk: Option<Disk>,
 }
 
@@ -247,7 +249,7 @@ impl SiteStorage {
         offer.threads.run(probe_and_work).await.ok()
     }
 
-    /// Copies a file into the content store. If the last component of `path` is the marker
+    /// Copies a file into the content store. If the last component of `path` is the wildcard
     /// `ALL_BELOW`, stores an archive of the whole directory instead. Fails if the result does not
     /// match `expected`.
     pub fn import(
@@ -269,9 +271,12 @@ impl SiteStorage {
         }
     }
 
-    /// Handles a write request, which either writes an output, checks an existing file, or only
-    /// asks whether the offer is writable. Returns the kind of storage. A write that names a bucket
-    /// is refused unless the offer is that bucket.
+    /// Handles a request for a writable offer, and returns the offer's kind of storage. The action
+    /// depends on which field of `request.frame` is set:
+    ///
+    /// - `write`: writes an output. If the write names a bucket, the offer must be that bucket.
+    /// - `check`: checks the file at the path.
+    /// - Neither: only confirms that the offer is writable.
     ///
     /// The caller must serialise requests for the same path.
     pub fn write(
@@ -405,6 +410,8 @@ impl SiteStorage {
         backend
             .write(relative_path, &new, abort)
             .map_err(to_failure)?;
+        // Look the file up again. If the backend could not store the mark, add it to the ledger.
+        // A different size or mark means that someone else wrote the file at the same time.
         match backend
             .find(relative_path, abort)
             .map_err(to_failure)?

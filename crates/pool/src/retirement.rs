@@ -1,17 +1,18 @@
 //! Shuts down a pool's running batch jobs without killing their tasks.
 //!
-//! A pool may have only a limited number of jobs. If all of them run 4-core workers and a 16-core
-//! task is waiting, one job must end before the pool can submit a larger job. A **proposal** is the
-//! job that the pool would submit for a group of waiting tasks.
+//! To shut a job down, the pool **retires** it: the foreman gives the job's workers no more tasks,
+//! and the pool cancels the job once they are idle. There are three reasons to retire a job:
 //!
-//! A job is **retired** if the pool is full and needs a different kind of worker, or if the job's
-//! tasks ran elsewhere before it started. The foreman gives a retired job's workers no more tasks,
-//! and the pool cancels the job once they are idle. The decision is repeated in every planning
-//! round, so a job returns to service if the reason disappears.
+//! - The pool has reached its job limit and needs a different kind of worker. For example, all jobs
+//!   run 4-core workers, and a 16-core task is waiting.
+//! - The job is **surplus**: the tasks for which it was submitted ran elsewhere before it started.
+//! - The job is **undersized**: it has too little memory to use its cores. For example, it
+//!   requested memory for one task, but got a whole 64-core node. This happens to the first jobs,
+//!   which are submitted before the pool knows the size of a node.
 //!
-//! A job is also retired if it is **undersized**: it has too little memory to use its cores. For
-//! example, a job requests memory for one task, but the cluster gives it a whole 64-core node. This
-//! happens to the first jobs, which are submitted before the pool knows the size of a node.
+//! Every planning round decides anew, so a job returns to service if the reason disappears. A round
+//! compares the existing jobs with **proposals**, the jobs that the pool would submit for the
+//! waiting tasks.
 
 use std::collections::BTreeSet;
 
@@ -45,15 +46,15 @@ impl Pool {
     ) {
         let mut retired = BTreeSet::new();
         if definition.desired == Desired::Running {
-            // A surplus job is one whose tasks ran elsewhere before it started. Spare the oldest
-            // job until its idle timeout, so that the next task need not wait in the batch queue.
+            // Keep the oldest job until its idle timeout even if it is surplus, so that the next
+            // task need not wait in the batch queue.
             let younger_jobs = self.connected_jobs().skip(1);
             let surplus =
                 younger_jobs.filter(|(_, job)| job.is_surplus(now) && !job.stays_when_idle);
             retired.extend(surplus.map(|(number, _)| *number));
             retired.extend(self.undersized_jobs(now, definition, waiting));
-            // Free no place during the back-off (`hold`) after a refusal, because no replacement
-            // could be submitted.
+            // After the batch system refuses a job, submissions are on hold for a while. Retiring a
+            // job would not help then, because no replacement could be submitted.
             if self.jobs.len() >= self.jobs_max(now, definition) && !self.hold.is_blocking(now) {
                 self.retire_for_waiting_tasks(now, definition, waiting, &mut retired);
             }
@@ -191,6 +192,7 @@ impl Pool {
         let task_count =
             same_size_class.fold(tasks.count, |sum, other| sum.saturating_add(other.count));
         let jobs_needed = usize::try_from(task_count.div_ceil(tasks_per_job)).unwrap_or(usize::MAX);
+        // Consider only jobs that have been connected long enough to have received their tasks.
         unfit_jobs.retain(|(_, job)| {
             job.connected_ms
                 .is_some_and(|since| since + SETTLE_MS <= now)
@@ -211,8 +213,8 @@ impl Pool {
             // that, a busy job is retired only if both of these hold, so that two kinds of tasks do
             // not keep displacing each other's workers:
             // - The replacement is larger, so it can run the old job's tasks too.
-            // - Fewer jobs are leaving than already fit. So the fitting jobs grow gradually: 1, 2,
-            //   4.
+            // - Fitting jobs outnumber leaving jobs. The number of fitting jobs therefore
+            //   at most doubles with each wave of replacements.
             let may_retire = if fitting_jobs.is_empty() && leaving_count == 0 {
                 true
             } else {

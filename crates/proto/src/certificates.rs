@@ -23,9 +23,10 @@ pub const HOPS_MAX: u8 = 4;
 pub const REVOCATIONS_MAX: usize = 4_096;
 /// The maximum length of the reason for a revocation.
 pub const REASON_BYTES_MAX: usize = 200;
-/// The site name in the certificates of invited users.
+/// The value of `Peer::site` for invited users. For a user, that field names a group of accounts
+/// instead of a cluster.
 pub const PEOPLE: &str = "people";
-/// The site name that a master uses for deputies. A deputy is an account that runs a standby
+/// The `Peer::site` that a master uses for deputies. A deputy is an account that runs a standby
 /// master, and has the same rights as the project's owner.
 pub const DEPUTIES: &str = "deputies";
 
@@ -74,8 +75,8 @@ pub struct WantedCertificate {
 pub enum CertificateReply {
     /// The new certificate and the federation's trust list.
     Issued(Vec<u8>, Trust),
-    /// A previously issued spare certificate and its key, both in PEM, and the trust list if
-    /// available. A foreman hands out this spare while the authority is unreachable.
+    /// A certificate that a foreman keeps in reserve, and hands out while the authority is
+    /// unreachable. Holds the certificate and its key in PEM, and the trust list if available.
     Reserve(String, Option<Trust>),
     Refused(CertificateRefusal),
 }
@@ -135,6 +136,7 @@ impl CertificateRefusal {
     }
 }
 
+/// The `holder` that identifies a `name_taken` refusal.
 const JOINING_USER_LABEL: &str = "a person who joins";
 
 /// Asks a peer whether its list of trusted and revoked keys differs from the sender's.
@@ -142,7 +144,7 @@ const JOINING_USER_LABEL: &str = "a person who joins";
 pub struct TrustQuery {
     /// The sender's certificate. The handshake has proved that the sender holds the private key.
     pub certificate: Vec<u8>,
-    /// The version of the sender's trust list.
+    /// The version number of the sender's trust list.
     pub number: u64,
     /// The port on which the sender listens, if it can read the authority's key.
     pub authority_port: Option<u16>,
@@ -152,7 +154,7 @@ pub struct TrustQuery {
 /// [`Trust`] on a second stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrustReply {
-    /// The version of the responder's trust list.
+    /// The version number of the responder's trust list.
     pub number: u64,
     /// The responder's trust list, if it is newer and the query came from a member.
     pub trust: Option<Trust>,
@@ -231,7 +233,7 @@ pub struct Successor {
 /// The authorities and the revoked keys of a federation.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrustList {
-    /// The list's version, which increases with each change.
+    /// The list's version number, which increases with each change.
     pub number: u64,
     /// The certificates of the authorities that are trusted, newest first.
     pub authorities: Vec<Vec<u8>>,

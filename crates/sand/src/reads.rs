@@ -4,9 +4,11 @@
 //! A packed read is a line `>NAME BASES BYTES METADATA`, the bases at two bits each, and a newline.
 //! Eight bases form a little-endian 16-bit word, with the first base in the highest bits.
 //!
-//! If the last word holds only one to four bases, SAND drops its second byte, although that byte
-//! contains the bases. They are lost and read back as C. Muster keeps this behaviour so that both
-//! tools can read each other's files.
+//! A word's first four bases are therefore in its second byte. If the last word has four bases or
+//! fewer, SAND writes only its first byte, so these bases are lost and read back as C. Muster keeps
+//! this behaviour so that both tools can read each other's files.
+//!
+//! In both formats, a line `>>` ends a group of reads.
 
 use std::io::{self, BufRead, Read as _, Write};
 

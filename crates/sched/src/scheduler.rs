@@ -4,11 +4,12 @@
 //! under which run times are recorded, and several classes may share one. A bare `u32` for a task,
 //! class or child is an index into the corresponding table.
 //!
-//! The scheduler knows a task from [`Scheduler::enqueue`] (or [`Scheduler::adopt`]) until its lease
-//! ends ([`Scheduler::complete`], [`Scheduler::remove`]) or it is forgotten.
+//! A task enters through [`Scheduler::enqueue`] or [`Scheduler::adopt`], and leaves through
+//! [`Scheduler::complete`], [`Scheduler::remove`] or `forget`. To retry a task, the caller removes
+//! it and enqueues it again.
 //!
 //! ```text
-//! enqueue ──> ready ──place──> leased ──mark_started──> running ──complete──> unknown
+//! enqueue ──> ready ──place──> leased ──mark_started──> running ──complete──> gone
 //!               ^                 │                        │
 //!               └──── enqueue ────┴──────── remove ────────┘
 //! ```
@@ -26,15 +27,17 @@
 //! - Nothing is prefetched until run times have been measured.
 //! - A child prefetches at most `limits::PREFETCH_MAX` of work, and at most an even share of the
 //!   queue.
-//! - A site gets extra tasks to cover its overhead, such as staging.
+//! - A site (a foreman with its workers) gets extra tasks to cover its overhead, such as staging.
 //! - If class A waits for a slot, the classes after A are not prefetched on any child that could
 //!   run A.
 //!
-//! A child on which every task fails gets work at growing intervals; see `quarantine`. A child on
-//! which one class of tasks fails gets no more tasks of that class; see `host_faults`. A task is
-//! recalled if it waits at one child while another has a free slot (see `recall`), or if its inputs
-//! are held up by a slow link (see `overdue`). A slow site gets no task that the other sites would
-//! finish sooner (see `slow_sites`).
+//! These modules deal with children that fail or fall behind:
+//!
+//! - `quarantine`: a child on which every task fails gets work at growing intervals.
+//! - `host_faults`: a child on which one class fails gets no more tasks of that class.
+//! - `recall`: a task is taken back if it waits at one child while another has a free slot.
+//! - `overdue`: a task is taken back if its inputs are held up by a slow link.
+//! - `slow_sites`: a slow site gets no task that the other sites would finish sooner.
 //!
 //! The scheduler is deterministic: it uses integers, ordered sets and one seeded generator, and
 //! breaks ties by the order in which children joined. Callers pass in the time, and handle
@@ -134,7 +137,8 @@ pub struct Scheduler {
     pass: Pass,
     /// The workers that are kept free for large waiting tasks.
     reservations: Reservations,
-    /// The waiting tasks that a site may start while its master is unreachable.
+    /// The waiting tasks that sites hold in reserve, to start while their master is unreachable.
+    /// Unrelated to `reservations`.
     reserved: reserves::ReservedTasks,
     /// Used to find the classes that only a scarce kind of worker can run.
     census: WorkerCensus,
@@ -195,7 +199,8 @@ pub struct Counts {
 }
 
 impl Scheduler {
-    /// Creates a scheduler without children and tasks. `seed` determines the choices of `Algorithm::Random`.
+    /// Creates a scheduler without children and tasks. `seed` determines the choices of
+    /// `Algorithm::Random`.
     pub fn new(seed: u64) -> Self {
         Self {
             tasks: TaskTable::new(),
@@ -266,9 +271,9 @@ impl Scheduler {
 
     /// Adds a task to the queue of its class, in task number order.
     ///
-    /// The task stays off the child `avoid`, for example because it just failed there, unless no
-    /// other child could ever run the task. The avoidance ends when that child withdraws and renews
-    /// its offer. For a foreman, the avoidance also ends after a timeout.
+    /// `avoid` names a child that should not get the task, for example because the task just failed
+    /// there. It is ignored if no other child could ever run the task. The avoidance ends when the
+    /// child withdraws and renews its offer or, if the child is a foreman, after a timeout.
     ///
     /// Does nothing if the task is already known.
     ///
@@ -550,8 +555,8 @@ impl Scheduler {
         let class_number = self.tasks.get(task).class;
         self.estimates.abandon_fetch(self.now, task);
         self.touch_work(class_number, child).leased -= 1;
-        // Record when the lease ended, because the task's master may send a new task as soon as it
-        // gets the result. See `awaited_master`.
+        // Some masters send their next task only after they get a result. Record when the lease
+        // ended, so that the slot can be kept free briefly for that task. See `awaited_master`.
         self.classes
             .change_shares(class_number, |share, _| share.last_task_ended_at = self.now);
         self.classes.get_mut(class_number).leased -= 1;

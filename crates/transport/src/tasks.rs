@@ -29,8 +29,8 @@ impl Tasks {
         Tasks::default()
     }
 
-    /// Starts `task` on the current runtime. `name` identifies it in the log if it panics. The handle can abort it
-    /// early.
+    /// Starts `task` on the current runtime. `name` identifies it in the log if it panics. The
+    /// returned handle can abort the task early.
     ///
     /// Also releases finished tasks, in amortised constant time.
     ///

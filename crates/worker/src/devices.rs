@@ -128,7 +128,7 @@ impl Devices {
             .count()
     }
 
-    /// Gives the CPUs of `running` to a run that is queued in the same slot.
+    /// Pins `queued` to the same CPUs as `running`, behind which it waits in the same slot.
     pub fn share_cpus(&mut self, running: RunId, queued: RunId) {
         let cpus = self.cpus_of(running).to_vec();
         for cpu in &cpus {
@@ -148,7 +148,7 @@ impl Devices {
         self.grants.get(&run).map_or(&[], |grant| &grant.cpus)
     }
 
-    /// Associates a grant from `take` with its run.
+    /// Associates a grant from `allocate` with its run.
     pub fn assign(&mut self, run: RunId, grant: DeviceGrant) {
         if !grant.cpus.is_empty() || !grant.gpus.is_empty() || !grant.counted.is_empty() {
             self.grants.insert(run, grant);
@@ -339,6 +339,7 @@ mod tests {
         }
     }
 
+    /// Counts the cores of `node` that have all their `threads` hardware threads in `cpus`.
     fn whole_cores(cpus: &[&Cpu], node: u32, threads: usize) -> usize {
         let is_whole = |core| cpus.iter().filter(|cpu| cpu.core == core).count() == threads;
         cpus.iter()

@@ -1,5 +1,5 @@
-//! Handles attempts that run out of disk space. They are retried without using up the task's
-//! retries (guarantee W4).
+//! Handles attempts that run out of disk space. Repeating such an attempt does not count against
+//! the task's retry limit (guarantee W4).
 //!
 //! The worker retries locally with more free space: first after evicting unused cache files, then
 //! with fewer concurrent tasks, and finally alone. Only then does it return the attempt to the
@@ -30,8 +30,8 @@ impl Worker {
     pub(crate) fn set_space(&mut self, now: Time, space: DiskSpace, out: &mut Vec<Effect>) {
         self.cache.set_space(now, space);
         if space.was_full {
-            // Free everything unused, because the failed write may have come from another worker on
-            // the same disk.
+            // Free everything unused, even if this worker needs no space, because another worker on
+            // the same disk may need it.
             self.delete_idle_files(out);
         } else if space.is_short() {
             out.push(Output::Local(RunnerCommand::FreeSpace));
@@ -93,6 +93,7 @@ impl Worker {
     /// Decides how to report an attempt that filled the disk after writing `bytes`. The task is
     /// only reported as too large if the attempt had the disk to itself.
     pub(crate) fn confirm_too_large(&mut self, key: TaskKey, bytes: u64) -> AttemptEnd {
+        // The files of other tasks' results also take up disk space.
         let holds_results = self
             .results
             .values()
@@ -135,7 +136,8 @@ impl Worker {
             .admission
             .first()
             .filter(|_| !self.slots.is_empty() && self.link().is_some());
-        // `parked_until` is `(task, deadline)`. Restart the timer when another attempt comes first.
+        // `parked_until` is `(task, deadline)` for the first parked attempt. The timer restarts
+        // when a different attempt becomes the first. When it expires, all parked attempts go back.
         self.parked_until = first_parked.map(|first_parked| {
             self.parked_until
                 .filter(|parked| parked.0 == first_parked.key)

@@ -1,6 +1,6 @@
 //! Tests how a foreman tracks the projects of its tasks, including through a parent foreman. A
 //! project is *replaced* when its owner recreates it under the same name. `first(n)` is the first
-//! attempt at task `n`.
+//! attempt at task `n`. All projects here are named `fold`.
 
 use std::sync::Arc;
 
@@ -18,6 +18,7 @@ const NEW_MASTER: MasterId = MasterId(MASTER.0 + 1);
 fn replaced_project_yields_only_needed_slots_and_keeps_its_results() {
     let (mut harness, worker) = site_with_old_project();
 
+    // Ada recreates her project. An old task is cancelled only when a new task needs its slot.
     let new_link = connect_project(&mut harness, NEW_MASTER, "ada");
     assert_eq!(harness.take_summary(worker).cancelled, []);
     harness.assign(new_link, NEW_MASTER, 1, &[first(9)], &[]);
@@ -27,6 +28,7 @@ fn replaced_project_yields_only_needed_slots_and_keeps_its_results() {
         (worker_frames.cancelled, worker_frames.assigned),
         (vec![first(3)], vec![first(9)])
     );
+    // When the old master returns, it still gets the result of task 1.
     harness.disconnect(new_link);
     let old_link = connect_project(&mut harness, MASTER, "ada");
     harness.assign(old_link, MASTER, 1, &[], &[]);

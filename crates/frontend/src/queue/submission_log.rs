@@ -1,5 +1,5 @@
-//! Logs each submitted task's output destinations and the application's note, so that a later
-//! process can resume the project.
+//! Logs what a restarted application needs to know about the tasks that it submitted earlier: where
+//! each task's outputs go, and the note that the application attached to the task.
 //!
 //! A line is written before its task is submitted, with the id that the task will get. The id is
 //! predictable because no other client submits to this master. The file is not synced, so it
@@ -22,6 +22,7 @@ pub struct LoggedSubmission {
     pub destinations: Vec<OutputDestination>,
     /// Application data that is returned with the task's outcome.
     pub note: Option<String>,
+    /// Whether the task was submitted with an idempotency key.
     pub has_key: bool,
 }
 
@@ -44,6 +45,7 @@ impl SubmissionLog {
             file.set_len(0)?;
         }
         let (text, mut tasks) = (fs::read_to_string(path)?, empty_entries(pending));
+        // The last line for a task wins.
         tasks.extend(
             text.lines()
                 .filter_map(parse_line)
@@ -108,7 +110,7 @@ fn to_line(id: TaskId, task: &PendingTask) -> Value {
     })
 }
 
-/// Parses a log line, or returns `None` if it is incomplete. The last line for a task wins.
+/// Parses a log line, or returns `None` if it is incomplete.
 fn parse_line(line: &str) -> Option<(TaskId, LoggedSubmission)> {
     let line: Value = serde_json::from_str(line).ok()?;
     let destination = |value: &Value| {

@@ -58,6 +58,7 @@ impl QueueListener {
             settings.register_as(project_name(name), catalog_addresses(None))?;
         }
         let queue = Arc::new(QueueHandle::open(&settings, "work_queue")?);
+        // Keep the chosen port across restarts.
         settings.ports = (queue.address().port(), queue.address().port());
         Ok(QueueListener {
             queue,
@@ -88,8 +89,7 @@ impl QueueListener {
         self.change_drains(DrainChange::Add, self.blocked.values().cloned().collect())
     }
 
-    /// Blocks a host, worker or site for a number of seconds. A value below 1 blocks it until it is
-    /// unblocked.
+    /// Blocks a host, worker or site for `seconds`, or indefinitely if `seconds` is below 1.
     pub fn block(&mut self, name: String, seconds: f64) -> Result<(), CallError> {
         if name.is_empty() || name.len() > HOST_BYTES_MAX || name.contains(char::is_control) {
             return Err(CallError::invalid(format!("{name:?} is not a host name")));
@@ -115,6 +115,7 @@ impl QueueListener {
     pub fn unblock(&mut self, name: Option<&str>) -> Result<(), CallError> {
         let Some(name) = name else {
             self.blocked.clear();
+            // An empty list removes all drains.
             return self.change_drains(DrainChange::Remove, Vec::new());
         };
         let window = self.blocked.remove(name);

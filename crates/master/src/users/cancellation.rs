@@ -1,5 +1,8 @@
 //! Cancels tasks, in batches of bounded size per tick. Running tasks may first be told to exit, so
 //! that they can save their state.
+//!
+//! A request comes from a user, or from the master itself when more of a command's tasks have
+//! failed than `--max-fails` allows.
 
 use std::collections::VecDeque;
 
@@ -27,10 +30,11 @@ pub(crate) struct Cancellations {
     queue: VecDeque<Cancellation>,
     /// Requests that wait for running tasks to exit.
     awaiting_exit: Vec<Cancellation>,
+    /// Tasks that `--max-fails` spares for now, because they may already have succeeded at a site.
     pub spared: SparedTasks,
 }
 
-/// A user's request to cancel tasks.
+/// A request to cancel tasks.
 #[derive(Debug)]
 struct Cancellation {
     /// The link that awaits the reply, or `None` if the master itself made the request because
@@ -57,7 +61,7 @@ pub(crate) enum RunningTasks {
 }
 
 impl Cancellations {
-    /// Queues a user's request.
+    /// Queues a request.
     pub fn push(
         &mut self,
         link: Option<LinkId>,
@@ -96,6 +100,7 @@ impl Cancellations {
         state: &DurableState,
         leases: &mut Leases,
     ) -> Option<Vec<TaskId>> {
+        // First queue the spared tasks that must be cancelled after all.
         let due = self.spared.take_due(now, state, leases);
         for tasks in due.chunk_by(|(_, limit), (_, next_limit)| limit == next_limit) {
             let (_, limit) = tasks[0];
@@ -124,8 +129,8 @@ impl Cancellations {
             self.spared.spare(now, state, leases, &mut tasks);
         }
         if cancellation.running_tasks == RunningTasks::Kept {
-            // A waiting task is either queued (`Ready`), or was sent to a site where it waits for
-            // its predecessors (`Ahead`).
+            // Cancel only the waiting tasks. They are either queued (`Ready`), or were sent ahead
+            // to a site where they wait for their predecessors (`Ahead`).
             let is_waiting = |task: &TaskId| {
                 let live = leases.tasks().get(*task);
                 live.is_none_or(|live| {

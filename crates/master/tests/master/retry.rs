@@ -56,6 +56,7 @@ fn master_with_one_failure() -> (Harness, LinkId, LinkId) {
 fn a_failed_task_runs_again_under_a_new_number_with_its_input() {
     let (mut harness, user, worker) = master_with_one_failure();
     assert_eq!(harness.status().failed, 1);
+    // Task 2 has succeeded, so it is not retried.
     assert_eq!(retry(&mut harness, user, &[(1, None), (2, None)]), [(1, 3)]);
     assert_eq!(harness.status().failed, 0);
     let attempts = harness.take_assigned(worker);
@@ -72,6 +73,7 @@ fn a_failed_task_runs_again_under_a_new_number_with_its_input() {
     );
     harness.fail(worker, attempts[0]);
     assert_eq!(retry(&mut harness, user, &[(3, None)]), [(3, 4)]);
+    // The outcomes of tasks 1 and 2 are delivered, but not that of task 3. Task 4 is unfinished.
     let counts = harness.counts();
     assert_eq!(
         (counts.submitted, counts.delivered, counts.undelivered),
@@ -95,6 +97,7 @@ fn a_restarted_master_keeps_failed_tasks_and_what_was_retried() {
 #[test]
 fn a_failed_task_whose_files_are_gone_is_dropped_at_the_start() {
     let (harness, ..) = master_with_one_failure();
+    // `harness.stored` is empty, so the restarted master does not find file 7.
     let mut harness = harness.restart();
     assert_eq!(harness.status().failed, 0);
     let user = harness.add_user();
@@ -134,6 +137,7 @@ fn failed_tasks_are_dropped_when_the_disk_is_full() {
     let (mut harness, user, worker) = master_with_one_failure();
     harness.submit(user, 2, template(0), 1);
     let attempt = harness.take_assigned(worker)[0];
+    // The master's disk fills up while it fetches the new task's output, sample file 9.
     harness.finish(worker, attempt, &[9]);
     harness.finish_fetch(worker, 9, FetchResult::DiskFull);
     harness.tick();

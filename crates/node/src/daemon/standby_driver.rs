@@ -2,21 +2,21 @@
 //! such as journal records and file contents. This module performs the IO; the state machines in
 //! `muster-standby` make the decisions.
 //!
+//! The primary's event loop passes its changes to a `MirrorFeed`. `sender` turns them into items,
+//! and `state_writer` writes the items to a state directory:
+//!
 //! ```text
 //! event loop ──> MirrorFeed ──> sender ──items──> state_writer ──> the standby's directory
-//!                    ^             └──────items──> a backup's file ──> state_writer
-//!                  limit
-//!                    └── primary <──progress── follower
+//!                                  └──────items──> a backup's file ──> state_writer
 //! ```
 //!
-//! The modules `primary` and `standby` drive the state machines of the two masters. The standby
-//! reports its progress, for example "I have stored the journal up to record 90". While the standby
-//! is in sync, `primary` then sets the limit to 90, and the event loop acknowledges no later
-//! record.
+//! The standby reports its progress, for example "I have stored the journal up to record 90". If
+//! the standby is in sync, the `MirrorFeed` then lets the event loop acknowledge records up to 90,
+//! but no later record.
 //!
-//! `requests` is the primary's end of a replication connection, and `follower` is the standby's
-//! end. Items are read and written by blocking code, which `pipe` connects to the asynchronous
-//! streams.
+//! - `primary` and `standby` drive the state machines of the two masters.
+//! - `requests` is the primary's end of their connection, and `follower` is the standby's end.
+//! - `pipe` connects the blocking code that reads and writes items to the asynchronous streams.
 
 pub mod backup;
 pub(super) mod copy_role;

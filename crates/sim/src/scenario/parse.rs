@@ -1,4 +1,6 @@
 //! Parses a TOML document into a [`Scenario`], with one function for each table.
+//!
+//! The caller may pass *overrides*: pairs of a key and a value that take precedence over the file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -67,7 +69,6 @@ impl SourceLocation<'_> {
 pub(super) struct LoadContext<'d> {
     /// The byte offset of each newline in the scenario.
     line_ends: Vec<usize>,
-    /// The overrides, which take precedence over the file.
     pub overrides: OverrideSet<'d>,
     /// Loads a file that the scenario refers to.
     read: &'d mut dyn FnMut(&str) -> Result<String, String>,
@@ -142,6 +143,7 @@ pub(super) fn load(
 }
 
 fn scenario(mut keys: TableReader<'_, '_>) -> Result<Scenario, InvalidScenario> {
+    // `variants` is parsed separately, and is not part of a `Scenario`.
     keys.ignore("variants");
     let about = keys.text("about")?.unwrap_or_default();
     let span = keys.nonzero_duration("span")?;
@@ -265,7 +267,9 @@ fn pool(mut keys: TableReader<'_, '_>) -> Result<PoolSpec, InvalidScenario> {
         },
         machines,
         total_workers,
-        unavailable_share: keys.number("unused", 0.0..=UNUSED_MAX)?.unwrap_or(0.0),
+        unavailable_share: keys
+            .number("unused", 0.0..=UNAVAILABLE_SHARE_MAX)?
+            .unwrap_or(0.0),
         speed: if keys.has("speed") {
             Some(speed(keys.table("speed")?)?)
         } else {
@@ -422,7 +426,7 @@ const SILENCE_MAX: f64 = 0.5;
 /// Maximum fair-share weight, the same as for real projects.
 const WEIGHT_MAX: f64 = 1_000_000.0;
 /// Maximum share of unavailable machines. Below 1, so that a pool has some machines.
-const UNUSED_MAX: f64 = 0.99;
+const UNAVAILABLE_SHARE_MAX: f64 = 0.99;
 /// Minimum speed relative to the reference machine.
 const SPEED_MIN: f64 = 0.01;
 /// Maximum speed relative to the reference machine.

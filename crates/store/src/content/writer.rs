@@ -1,7 +1,8 @@
 //! Writes files into the store, and removes the temporary files that dead processes left behind.
 //!
 //! Data first goes to a temporary file. Publishing renames that file to its digest, which makes it
-//! visible to readers.
+//! visible to readers as an *object*. A small file may instead be buffered in memory and appended
+//! to a *segment*, a file that holds many small objects.
 
 use std::ffi::OsStr;
 use std::fs::{DirBuilder, File, Permissions};
@@ -53,7 +54,8 @@ impl<S: std::ops::Deref<Target = ContentStore>> Writer<S> {
     /// # Errors
     /// Fails if the file cannot be created.
     pub fn new(store: S, bytes_max: u64) -> Result<Self, ContentError> {
-        // First set aside the disk space that is kept for the journal.
+        // The store reserves some disk space for the daemon's journal. Restore that reserve first,
+        // so that the new file cannot use up the space.
         store.restore_reserve()?;
         let destination = if store.belongs_in_segment(bytes_max) {
             Destination::Segment(Vec::new())
@@ -331,8 +333,8 @@ fn random_name() -> io::Result<String> {
     Ok(format!("{:032x}", u128::from_le_bytes(name)))
 }
 
-/// Returns whether the process that created a temporary file has exited. On a file system without
-/// locks, a file counts as abandoned after a day.
+/// Returns whether a temporary file can be locked, which means that its creator no longer uses it.
+/// On a file system without locks, a file counts as abandoned after a day.
 fn is_abandoned(file: &File) -> io::Result<bool> {
     match flock(file, FlockOperation::NonBlockingLockExclusive) {
         Err(errno) if is_locking_unsupported(errno) => {

@@ -78,8 +78,8 @@ impl Authority {
         });
         let mut list = self.trusted.list();
         list.authorities.insert(0, next.certificate.to_vec());
-        // Stage the new key first. It replaces the old key only after its trust list is written,
-        // and `authority.pem` is then recreated from the new key.
+        // Write the new key to a staging file, then publish the trust list, and only then replace
+        // the old key. After a crash in between, `finish_replacement` completes or undoes the work.
         let staged_key_path = dir.join(NEXT_KEY_FILE);
         key_files::write_atomically(&staged_key_path, &text, WriteMode::Replace)?;
         let trust = next.publish_in(dir, list, successors, &self.trusted)?;
@@ -104,6 +104,7 @@ impl Authority {
         if newest.is_none() || next.map(|next| next.certificate.to_vec()) != newest {
             return fs::remove_file(&staged_key_path).map_err(disk_error);
         }
+        // The certificate file is recreated later from the new key.
         fs::remove_file(dir.join(CERTIFICATE_FILE)).ok();
         fs::rename(&staged_key_path, dir.join(KEY_FILE)).map_err(disk_error)
     }

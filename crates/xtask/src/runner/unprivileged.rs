@@ -1,4 +1,7 @@
 //! Lets root run a command as the user `nobody`, with a temporary home directory.
+//!
+//! The workspace and toolchains may be inside a private directory such as root's home. The command
+//! then runs in its own mount namespace, in which `mounts` makes them reachable.
 
 use std::ffi::OsString;
 use std::fs::{self, Permissions};

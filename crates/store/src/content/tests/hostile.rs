@@ -3,9 +3,7 @@
 //! unchanged. `precious`, `twin` and `program` are files in that tree.
 //! `crates/testkit/hostile-cases.md` lists the cases.
 //!
-//! In the case names, a draft is a temporary file, a partial is an incompletely received file, and
-//! a proof holds the hashes that verify an object's parts. "Another name" means a hard link. To
-//! adopt a file is to move it into the store.
+//! In the case names, "link" means a symbolic link, and "another name" means a hard link.
 
 #![expect(
     clippy::single_range_in_vec_init,
@@ -40,9 +38,9 @@ fn a_store_changes_nothing_but_its_own_files() {
         if case.ends_with("device") && !require_root(case) {
             continue;
         }
-        let fixture = TestStore::new();
-        let protected = ProtectedTree::create(&fixture.dir.path().join("protected"));
-        run_case(&fixture, protected.path());
+        let world = TestStore::new();
+        let protected = ProtectedTree::create(&world.dir.path().join("protected"));
+        run_case(&world, protected.path());
         protected.assert_untouched(case);
     }
     assert_listed("store", cases.iter().map(|(case, _)| *case));
@@ -138,6 +136,7 @@ fn checkout_cases() -> Vec<Case> {
     ]
 }
 
+/// Cases for partials, which are files that have not been received completely.
 fn partial_file_cases() -> Vec<Case> {
     vec![
         ("store/partial-is-a-link", |world, protected| {
@@ -211,6 +210,7 @@ fn partial_file_cases() -> Vec<Case> {
     ]
 }
 
+/// Cases for proof files, which hold the hashes that verify the parts of an object.
 fn proof_cases() -> Vec<Case> {
     vec![
         ("store/proof-is-a-link", |world, protected| {
@@ -241,6 +241,7 @@ fn proof_cases() -> Vec<Case> {
     ]
 }
 
+/// Cases for temporary files, which the case names call drafts.
 fn temp_file_cases() -> Vec<Case> {
     vec![
         ("store/drafts-are-links-and-pipes", |world, protected| {
@@ -250,6 +251,7 @@ fn temp_file_cases() -> Vec<Case> {
             symlink(protected.join("pipe"), drafts.join("c")).unwrap();
             create_fifo(&drafts.join("d"));
             fs::write(drafts.join("e"), "left").unwrap();
+            // Only `e`, the regular file, is removed.
             assert_eq!(world.store.remove_leftovers().unwrap(), 1);
             assert!(!drafts.join("e").exists());
         }),
@@ -330,6 +332,7 @@ fn directory_cases() -> Vec<Case> {
     ]
 }
 
+/// Cases for moving (`adopt`) or copying (`import`) a file into the store.
 fn adopt_cases() -> Vec<Case> {
     vec![
         ("store/adopted-link", |world, protected| {
@@ -381,34 +384,33 @@ fn adopt_cases() -> Vec<Case> {
 
 /// Plants something other than a regular file at an object's path. Checks that the object counts as
 /// absent and can be stored again.
-fn assert_planted_object_is_ignored(fixture: &TestStore, plant: impl Fn(&Path)) {
-    let (digest, path) = prepare_object_path(fixture);
+fn assert_planted_object_is_ignored(world: &TestStore, plant: impl Fn(&Path)) {
+    let (digest, path) = prepare_object_path(world);
     plant(&path);
-    assert_absent(fixture, digest);
+    assert_absent(world, digest);
     assert!(
-        !fixture.store.verify(digest).unwrap(),
+        !world.store.verify(digest).unwrap(),
         "the planted entry fails verification"
     );
+    // The failed verification has removed the entry.
     assert!(path.symlink_metadata().is_err());
     plant(&path);
-    fixture.put(CONTENTS);
-    assert!(fixture.store.verify(digest).unwrap());
+    world.put(CONTENTS);
+    assert!(world.store.verify(digest).unwrap());
 }
 
-fn assert_absent(fixture: &TestStore, digest: Digest) {
-    assert_eq!(fixture.store.contains(digest), None);
-    assert_eq!(fixture.list_objects(), []);
+fn assert_absent(world: &TestStore, digest: Digest) {
+    assert_eq!(world.store.contains(digest), None);
+    assert_eq!(world.list_objects(), []);
     let absent = |error| matches!(error, ContentError::Absent { .. });
-    assert!(absent(fixture.store.open_object(digest).unwrap_err()));
-    assert!(absent(
-        fixture.store.open_parts(digest, &[0..1]).unwrap_err()
-    ));
-    let target = fixture.dir.path().join("placed");
-    let copied = fixture
+    assert!(absent(world.store.open_object(digest).unwrap_err()));
+    assert!(absent(world.store.open_parts(digest, &[0..1]).unwrap_err()));
+    let target = world.dir.path().join("placed");
+    let copied = world
         .store
         .checkout(digest, &target, CheckoutMode::Copy, FileUse::Data);
     assert!(absent(copied.unwrap_err()));
-    let linked = fixture
+    let linked = world
         .store
         .checkout(digest, &target, CheckoutMode::HardLink, FileUse::Data);
     assert!(linked.is_err());
@@ -416,14 +418,14 @@ fn assert_absent(fixture: &TestStore, digest: Digest) {
 }
 
 /// Plants entries at a partial file's paths. Checks that the transfer replaces them and succeeds.
-fn assert_partial_is_replaced(fixture: &TestStore, plant: impl Fn(&Path)) {
+fn assert_partial_is_replaced(world: &TestStore, plant: impl Fn(&Path)) {
     let source = TestStore::new();
     let tree = store_large_file(&source);
-    let path = fixture.store.partial_dir().join(tree.digest.to_string());
+    let path = world.store.partial_dir().join(tree.digest.to_string());
     plant(&path);
     plant(&path.with_extension("pairs"));
-    transfer(&source, fixture, tree).unwrap();
-    assert!(fixture.store.verify(tree.digest).unwrap());
+    transfer(&source, world, tree).unwrap();
+    assert!(world.store.verify(tree.digest).unwrap());
 }
 
 /// Copies an object from one store to another through a verified partial transfer.
@@ -436,20 +438,20 @@ fn transfer(source: &TestStore, target: &TestStore, tree: HashTree) -> Result<()
 }
 
 /// Plants an entry at the path of an object's proof file. Checks that the proof is recomputed.
-fn assert_proof_is_recomputed(fixture: &TestStore, plant: impl Fn(&Path)) {
-    let tree = store_large_file(fixture);
-    let path = fixture.store.proof_path(tree.digest);
+fn assert_proof_is_recomputed(world: &TestStore, plant: impl Fn(&Path)) {
+    let tree = store_large_file(world);
+    let path = world.store.proof_path(tree.digest);
     fs::create_dir_all(path.parent().unwrap()).unwrap();
     plant(&path);
     let other = TestStore::new();
-    transfer(fixture, &other, tree).unwrap();
+    transfer(world, &other, tree).unwrap();
     assert!(path.symlink_metadata().unwrap().is_file());
 }
 
-fn assert_not_adopted(fixture: &TestStore, plant: impl Fn(&Path)) {
-    let path = fixture.dir.path().join("output");
+fn assert_not_adopted(world: &TestStore, plant: impl Fn(&Path)) {
+    let path = world.dir.path().join("output");
     plant(&path);
-    let result = fixture.store.adopt(&path);
+    let result = world.store.adopt(&path);
     assert!(
         matches!(result, Err(ContentError::NotAFile { .. })),
         "{result:?}"
@@ -458,21 +460,21 @@ fn assert_not_adopted(fixture: &TestStore, plant: impl Fn(&Path)) {
         path.symlink_metadata().is_ok(),
         "a rejected path is not removed"
     );
-    assert_eq!(fixture.list_objects(), []);
+    assert_eq!(world.list_objects(), []);
 }
 
 /// Returns the digest and path that `CONTENTS` would have in the store, and creates the parent
 /// directory.
-fn prepare_object_path(fixture: &TestStore) -> (Digest, PathBuf) {
+fn prepare_object_path(world: &TestStore) -> (Digest, PathBuf) {
     let digest = digest_of(CONTENTS);
-    let path = fixture.store.path(digest);
+    let path = world.store.path(digest);
     fs::create_dir_all(path.parent().unwrap()).unwrap();
     (digest, path)
 }
 
 /// Stores a file that is large enough to be transferred in several parts.
-fn store_large_file(fixture: &TestStore) -> HashTree {
-    let (digest, bytes) = fixture.put(&vec![7; 100_000]);
+fn store_large_file(world: &TestStore) -> HashTree {
+    let (digest, bytes) = world.put(&vec![7; 100_000]);
     HashTree { digest, bytes }
 }
 
