@@ -57,6 +57,8 @@ pub(super) fn kill_descendants(root: Pid) -> io::Result<()> {
 
 /// Sends SIGKILL to `roots` and, as [`kill_descendants`] does, to their descendants.
 pub(super) fn kill_trees(roots: Vec<Pid>) -> io::Result<()> {
+    // Inside a Slurm job, the processes that a task starts with `srun` are children of Slurm's
+    // daemon. The signals below would miss them.
     if job_membership::is_in_job() {
         job_steps::end_steps(&ProcessTable::open()?.visit_trees(roots.clone(), |_| {}));
     }

@@ -64,6 +64,7 @@ fn a_job_is_retired_if_its_memory_leaves_granted_cores_idle() {
     for (cores, retired_count) in [(1, 0), (4, 1)] {
         let (definition, mut pool) = (definition(BatchSystem::Slurm, "-p whole"), Pool::default());
         pool.plan(NOW, &definition, &[tasks(1)]);
+        // The batch system accepts job 1 under the id 7, and its worker connects.
         pool.record_submission(1, Ok("7".to_owned().into()));
         let limits = WorkerLimits {
             shape: tasks(cores).resources,
@@ -85,8 +86,8 @@ fn a_job_is_retired_if_its_memory_leaves_granted_cores_idle() {
         );
         pool.record_samples(NOW, &definition, &[(definition.job_name(1), limits)]);
 
-        // Use two groups, because tasks that wait at the foreman are reported separately from the
-        // master's.
+        // As in real use, the waiting tasks come in two groups: those at the foreman, and those at
+        // the master.
         pool.plan(
             NOW + 10_000,
             &definition,
@@ -105,9 +106,11 @@ fn a_job_is_retired_if_its_memory_leaves_granted_cores_idle() {
 
 #[test]
 fn a_job_has_memory_for_the_larger_tasks_that_will_run_in_it() {
-    // A job has 4 cores, so it starts with 4 x 100 MiB. If a larger task fits into that memory, the
-    // job grows to hold four such tasks.
+    // Three groups of tasks wait, with the memory needs in `task_mib`. The 4-core job is sized for
+    // the first group: 4 x 100 MiB. If one task of a larger group fits into that memory, the
+    // request grows to hold four such tasks.
     for (task_mib, job_mib) in [
+        // 350 fits into 400, which gives 1,400. 9,000 does not fit.
         ([100, 350, 9_000], 1_400),
         ([100, 900, 900], 400),
         // 250 fits into 400, which gives 1,000. Then 900 fits too, which gives 3,600.
@@ -162,6 +165,7 @@ fn definition(system: BatchSystem, options: &str) -> Definition {
     }
 }
 
+/// Returns a group of 99 waiting tasks that each need `cores` cores and 100 MiB.
 fn tasks(cores: u32) -> WaitingTasks {
     WaitingTasks {
         resources: Resources {

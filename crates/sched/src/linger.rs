@@ -5,7 +5,8 @@ use muster_proto::machine::Deadline;
 use muster_proto::{Span, Time};
 
 /// A batching timer. It waits for [`LINGER`], or for [`LINGER_MAX`] if at least
-/// [`LINGER_BATCH_MIN`] messages have accumulated by then.
+/// [`LINGER_BATCH_MIN`] messages have accumulated by then. A high rate extends the wait because
+/// that is when batching saves the most frames.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Linger {
     delay: Option<Delay>,

@@ -2,8 +2,8 @@
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-/// Whether this process has opted in to tuning. It stays false when Muster is used as a library,
-/// which must not change its host program's allocator.
+/// Whether this process has opted in to tuning, by calling `return_large_buffers`. It stays false
+/// when Muster is used as a library, which must not change its host program's allocator.
 static IS_TUNED: AtomicBool = AtomicBool::new(false);
 
 /// Limits the allocator to `max_arenas` arenas. Call this before threads start.
@@ -28,9 +28,10 @@ pub fn limit_arenas(max_arenas: i32) {
 
 /// Makes the allocator return every large buffer to the system as soon as it is freed.
 ///
-/// By default, glibc raises its `mmap` threshold to the size of freed buffers. Each socket has 13
-/// MB of rarely used buffers, so a process that keeps dialling an unreachable parent would retain
-/// about 30 MB.
+/// glibc does this for buffers above its `mmap` threshold. By default, though, freeing such a
+/// buffer raises the threshold, so later buffers of that size are retained. Each socket has 13 MB
+/// of buffers, and a process that keeps dialling an unreachable parent would retain about 30 MB.
+/// Setting the threshold stops it from rising.
 pub fn return_large_buffers() {
     IS_TUNED.store(true, Relaxed);
     #[cfg(all(target_os = "linux", target_env = "gnu"))]

@@ -1,7 +1,8 @@
 //! Remembers the options of a site that joined by invitation and has no master of its own.
 //!
 //! `muster site add` and `muster up` reuse the previous value of any omitted option, even after
-//! `muster down` has removed the site's foreman and pool.
+//! `muster down` has removed the site's foreman and pool. While the site runs, the previous values
+//! are read from its foreman and pool. While it is stopped, they are kept in `STOPPED_FILE`.
 
 use clap::ValueEnum as _;
 use muster_proto::diagnostic::CommandError;

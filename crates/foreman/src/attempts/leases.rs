@@ -2,16 +2,13 @@
 //! right to run one attempt of a task. A parent (a master or another foreman) grants the lease, and
 //! this foreman passes it on to a child.
 //!
-//! Terms used in this file:
+//! Normally the parent sends the task's definition with the lease. The foreman fetches the inputs,
+//! pins them in its cache, and queues the task for a child. The lease ends when the result is in
+//! the *spool*, the foreman's durable store of results.
 //!
-//! - An *adopted* lease was learned from a child that was already running the attempt, for example
-//!   after this foreman restarted. The task's definition is unknown.
-//! - A *lease ahead* was granted before the task's predecessors finished.
-//! - A *speculative run* is a second copy of a slow attempt.
-//! - A *template* holds the options that many tasks share. A *class* is the scheduler's group for
-//!   tasks with the same requirements.
-//! - The *spool* is the foreman's durable store of results.
-//! - A *pinned* file cannot be evicted from the site's cache.
+//! A restarted foreman has lost its leases, but its children may still be running the attempts. It
+//! *adopts* these attempts: it recreates their leases from what the children report, without the
+//! tasks' definitions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -48,7 +45,8 @@ pub(crate) struct SiteLeases {
     pub successors: Successors,
     pub sched: Scheduler,
     pub arrivals: SiteArrivals,
-    /// The scheduler's class of each template that a lease has used.
+    /// The scheduler groups tasks with the same requirements into a *class*. This is the class of
+    /// each template (the options that many tasks share) that a lease has used.
     pub(super) classes: BTreeMap<(MasterId, TemplateId), ClassId>,
     /// For each task that did not fit on a child's disk, a lower bound on the bytes that it needs.
     pub min_disk_bytes: BTreeMap<TaskKey, u64>,
@@ -170,7 +168,7 @@ impl Lease {
         }
     }
 
-    /// Returns whether the lease was granted before the task's predecessors had outcomes.
+    /// Returns whether this is a *lease ahead*: one granted before the task's predecessors ended.
     pub fn is_ahead(&self) -> bool {
         let lease = self.assigned().and_then(|task| task.body.lease_ahead());
         lease.is_some_and(|ahead| ahead.attempt_no == self.attempt_no)
@@ -511,7 +509,7 @@ impl SiteLeases {
         }
     }
 
-    /// Ends the speculative run of a task, if there is one.
+    /// Ends a task's speculative run (a second copy of a slow attempt), if there is one.
     pub fn end_speculative_run(&mut self, links: &mut SiteLinks, key: TaskKey) {
         if let Some(child) = self.sched.end_speculative_copy(key) {
             self.cancel_at(links, child, key);
@@ -537,7 +535,7 @@ impl SiteLeases {
         }
     }
 
-    /// Parks an unassigned lease until there is free disk space, and unpins its inputs.
+    /// Parks a lease that no child holds until there is free disk space, and unpins its inputs.
     pub fn park(&mut self, cache: &mut Cache, key: TaskKey) {
         self.unpin_inputs(cache, key);
         self.sched.remove(key);

@@ -1,7 +1,9 @@
-//! Prefetches the inputs of a reserve: the tasks, called entries, that the site may start while
-//! their master is disconnected. The files are downloaded while the link is otherwise idle, and are
-//! pinned so that the cache does not evict them. When the cache is full, they are the first files
-//! to be unpinned.
+//! Prefetches the inputs of a *reserve*: a list of tasks that the site may start while their master
+//! is disconnected. Each task in the list is an *entry*.
+//!
+//! The inputs must be at the site before the link fails. They are downloaded while the link is
+//! otherwise idle, and pinned so that the cache does not evict them. If space runs short, they are
+//! unpinned again, half at a time.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +18,7 @@ use muster_sched::Cache;
 use crate::durable::reserves::ReserveEntry;
 use crate::{Effect, Foreman};
 
-/// The input files of one reserve. Each is `missing` or `pinned`.
+/// The input files of one reserve. Each file is in either `missing` or `pinned`.
 #[derive(Debug, Default)]
 pub(super) struct ReserveInputs {
     /// The number of entries that use each template (settings that many tasks share). A template
@@ -26,7 +28,7 @@ pub(super) struct ReserveInputs {
     files: BTreeMap<Digest, (QueuedFile, u64)>,
     missing: BTreeSet<QueuedFile>,
     pinned: BTreeSet<QueuedFile>,
-    /// The pinned files that are being downloaded.
+    /// The files that are being downloaded. A file is pinned as soon as its download starts.
     fetching: BTreeSet<QueuedFile>,
     /// The sequence number of the most recently added file.
     last_number: u64,
@@ -234,8 +236,8 @@ impl ReserveInputs {
         }
     }
 
-    /// Unpins the half of the files that comes last in download order. Returns whether any were
-    /// pinned.
+    /// Unpins the half of the files that comes last in download order. Returns whether it unpinned
+    /// any.
     fn unpin_half(&mut self, now: Time, cache: &mut Cache) -> bool {
         let count = self.pinned.len().div_ceil(2);
         for queued in std::iter::from_fn(|| self.pinned.pop_last()).take(count) {

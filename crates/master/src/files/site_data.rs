@@ -21,11 +21,11 @@ use crate::files::site_outputs::{foreman_peer, is_site_disconnected, link_to_hol
 use crate::journal::MasterJournal;
 use crate::{DurableState, Effect, MasterEvent};
 
-/// The base for the ids of data requests. It is far above the ids of requests for a task's live
-/// output. A foreman of an older release answers both kinds with the same frame, so only the id
-/// tells the answers apart.
+/// The base for the ids of lookups and write checks. A foreman of an older release answers these
+/// with the frame that it also uses for a task's live output. Only the id tells the answers apart,
+/// so this base is far above the ids of requests for live output.
 pub(crate) const FIRST_DATA_REQUEST: u64 = 1 << 62;
-/// The base for the ids of write requests.
+/// The base for the ids of requests that write a task's output to a site's storage.
 pub(crate) const FIRST_WRITE_REQUEST: u64 = 1 << 63;
 
 /// The delay before retrying a request for a lost file, if the site was unavailable.
@@ -178,8 +178,8 @@ impl DataRequests {
         }
     }
 
-    /// Asks the site of a data file to read it again. Returns `false` if `digest` is not a data
-    /// file or no foreman of the site is connected.
+    /// Asks a site to read a data file from its storage into its cache again. Returns `false` if
+    /// `digest` is not a data file or no foreman of the site is connected.
     pub fn read_again(
         &mut self,
         state: &DurableState,

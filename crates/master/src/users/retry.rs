@@ -25,8 +25,8 @@ pub(crate) struct FailedTaskTimers {
 }
 
 impl FailedTaskTimers {
-    /// Restarts the timers at startup. Tasks whose files are missing from the store are dropped
-    /// immediately; older releases did not keep those files.
+    /// Restarts the timers at startup. A task whose inputs are missing is dropped immediately. This
+    /// happens after an upgrade from a release that did not keep the inputs of failed tasks.
     pub fn of(now: Time, state: &DurableState, stored: &[FileRef]) -> FailedTaskTimers {
         let stored: BTreeSet<Digest> = stored.iter().map(|file| file.digest).collect();
         let is_kept = |digest| stored.contains(&digest) || state.site_outputs.contains_key(&digest);
@@ -64,8 +64,8 @@ impl FailedTaskTimers {
         })
     }
 
-    /// Drops failed tasks that have been kept for [`FAILED_TASK_AGE_MAX`], or all failed tasks if
-    /// the disk has no space for results. Returns whether it has dropped any.
+    /// Drops failed tasks that have been kept for [`FAILED_TASK_AGE_MAX`]. If the disk has no space
+    /// for results, drops all failed tasks to free their inputs. Returns whether any were dropped.
     pub fn drop_due(
         &mut self,
         now: Time,
@@ -147,6 +147,7 @@ pub(crate) fn record_retried(
     continued: &BTreeSet<TaskId>,
     out: &mut Vec<Effect>,
 ) {
+    // A new number below `first_new` is a replacement that the user has already submitted.
     let first_new = journal.state().numbering.next_task();
     // Collect the checkpoints first, because recording the retry drops them.
     let saved = tasks

@@ -1,8 +1,11 @@
 //! Resolves the selector of `muster wait`, such as `1-100`, `@category` or `all`, into two sets.
 //!
-//! `must_succeed` determines the exit status, and `to_download` says which results to download. For example,
-//! another person's task normally affects the exit status, but its result is not downloaded. A task
-//! is *pending* while it is unfinished or its result is undelivered.
+//! `must_succeed` determines the exit status, and `to_download` says which results to download. For
+//! example, a task that another person submitted affects the exit status if it is named, but its
+//! result is not downloaded.
+//!
+//! Only *pending* tasks have something to download: they are unfinished, or their result has not
+//! been delivered yet. The selector `all` covers only pending tasks.
 
 use std::collections::BTreeMap;
 
@@ -107,6 +110,7 @@ impl WaitSelection {
         } else if client.user().role.may_submit() {
             selection.to_download = pending.unwrap_or_else(|| selection.must_succeed.clone());
         }
+        // Fail the wait if the master loses any of these tasks.
         client.rely_on(&selection.must_succeed);
         Ok(selection)
     }

@@ -21,14 +21,14 @@ use quinn::{ReadExactError, RecvStream, SendStream};
 use super::toy::{Node, World, digest_of, pattern, store_bytes};
 
 /// A test case: its name, the file size, a function that corrupts the correct reply, and the
-/// expected fetch result. A reply is a length followed by the bytes, and the special length
-/// `ABSENT` means that the peer lacks the file. A large file is sent in parts, with hashes (proofs)
-/// that verify each part.
+/// expected fetch result.
 type BadReplyCase = (&'static str, usize, fn(&mut Reply), FetchResult);
 
-/// A hostile peer's reply to a file request.
+/// A hostile peer's reply to a file request: a length, followed by the bytes.
 struct Reply {
+    /// The file's length, or `ABSENT` if the peer lacks the file.
     length: u64,
+    /// A small file's contents, or a large file's parts with the hashes (proofs) that verify them.
     bytes: Vec<u8>,
     /// The bytes of a valid reply for a different file.
     other_file: Vec<u8>,
@@ -52,139 +52,140 @@ const BAD_REPLIES: [BadReplyCase; 22] = [
     (
         "bulk/small-absent",
         SMALL,
-        |said| said.length = ABSENT,
+        |reply| reply.length = ABSENT,
         FetchResult::Absent,
     ),
     (
         "bulk/small-length-of-2-to-63",
         SMALL,
-        |said| said.length = 1 << 63,
+        |reply| reply.length = 1 << 63,
         FetchResult::Failed,
     ),
     (
         "bulk/small-length-beyond-what-was-announced",
         SMALL,
-        |said| said.length += 1,
+        |reply| reply.length += 1,
         FetchResult::Failed,
     ),
     (
         "bulk/small-length-less",
         SMALL,
-        |said| said.length -= 1,
+        |reply| reply.length -= 1,
         FetchResult::Failed,
     ),
     (
         "bulk/small-length-of-nothing",
         SMALL,
-        |said| said.length = 0,
+        |reply| reply.length = 0,
         FetchResult::Failed,
     ),
     (
         "bulk/small-wrong-byte",
         SMALL,
-        |said| said.bytes[5_000] ^= 1,
+        |reply| reply.bytes[5_000] ^= 1,
         FetchResult::Failed,
     ),
     (
         "bulk/small-other-contents",
         SMALL,
-        |said| said.bytes = said.other_file.clone(),
+        |reply| reply.bytes = reply.other_file.clone(),
         FetchResult::Failed,
     ),
     (
         "bulk/small-fewer-bytes",
         SMALL,
-        |said| said.bytes.truncate(9_999),
+        |reply| reply.bytes.truncate(9_999),
         FetchResult::Failed,
     ),
     (
         "bulk/small-reset",
         SMALL,
-        |said| {
-            said.bytes.truncate(100);
-            said.end = ReplyEnd::Reset;
+        |reply| {
+            reply.bytes.truncate(100);
+            reply.end = ReplyEnd::Reset;
         },
         FetchResult::Failed,
     ),
+    // The file is stored, because it is complete and correct before the filler bytes begin.
     (
         "bulk/small-and-endless",
         SMALL,
-        |said| said.end = ReplyEnd::Endless,
+        |reply| reply.end = ReplyEnd::Endless,
         FetchResult::Stored,
     ),
     (
         "bulk/large-absent",
         LARGE,
-        |said| said.length = ABSENT,
+        |reply| reply.length = ABSENT,
         FetchResult::Absent,
     ),
     (
         "bulk/large-length-of-2-to-63",
         LARGE,
-        |said| said.length = 1 << 63,
+        |reply| reply.length = 1 << 63,
         FetchResult::Failed,
     ),
     (
         "bulk/large-length-just-below-absent",
         LARGE,
-        |said| said.length = ABSENT - 1,
+        |reply| reply.length = ABSENT - 1,
         FetchResult::Failed,
     ),
     (
         "bulk/large-length-beyond-what-was-announced",
         LARGE,
-        |said| said.length += 1,
+        |reply| reply.length += 1,
         FetchResult::Failed,
     ),
     (
         "bulk/large-length-less",
         LARGE,
-        |said| said.length = 10,
+        |reply| reply.length = 10,
         FetchResult::Failed,
     ),
     (
         "bulk/large-wrong-byte-in-a-part",
         LARGE,
-        |said| *said.bytes.last_mut().expect("bytes") ^= 1,
+        |reply| *reply.bytes.last_mut().expect("bytes") ^= 1,
         FetchResult::Failed,
     ),
     (
         "bulk/large-wrong-byte-in-a-proof",
         LARGE,
-        |said| said.bytes[40] ^= 1,
+        |reply| reply.bytes[40] ^= 1,
         FetchResult::Failed,
     ),
     (
         "bulk/large-parts-of-other-contents",
         LARGE,
-        |said| said.bytes = said.other_file.clone(),
+        |reply| reply.bytes = reply.other_file.clone(),
         FetchResult::Failed,
     ),
     (
         "bulk/large-fewer-bytes",
         LARGE,
-        |said| said.bytes.truncate(1_000),
+        |reply| reply.bytes.truncate(1_000),
         FetchResult::Failed,
     ),
     (
         "bulk/large-nothing",
         LARGE,
-        |said| said.bytes.clear(),
+        |reply| reply.bytes.clear(),
         FetchResult::Failed,
     ),
     (
         "bulk/large-reset",
         LARGE,
-        |said| {
-            said.bytes.truncate(100_000);
-            said.end = ReplyEnd::Reset;
+        |reply| {
+            reply.bytes.truncate(100_000);
+            reply.end = ReplyEnd::Reset;
         },
         FetchResult::Failed,
     ),
     (
         "bulk/large-and-endless",
         LARGE,
-        |said| said.end = ReplyEnd::Endless,
+        |reply| reply.end = ReplyEnd::Endless,
         FetchResult::Stored,
     ),
 ];
@@ -201,8 +202,9 @@ async fn no_wrong_contents_get_into_a_store() {
         .dial(Role::Worker, "liar", &master, LinkKind::Bulk)
         .await;
     let hostile_peer = HostilePeer::new(world.dir.path());
-    for (n, (case, bytes, corrupt, end)) in BAD_REPLIES.into_iter().enumerate() {
+    for (n, (case, bytes, corrupt, expected)) in BAD_REPLIES.into_iter().enumerate() {
         // Use different contents for each case, so that no case resumes another's partial download.
+        // Pattern 1 is taken by `Reply::other_file`.
         let contents = pattern(n + 2, bytes);
         let wanted = store_bytes(&hostile_peer.store, &contents);
         let fetch = || Output::Fetch {
@@ -212,10 +214,14 @@ async fn no_wrong_contents_get_into_a_store() {
             urgency: Urgency::Staging,
         };
         master.emit(vec![fetch()]).await;
-        let fetch_ended = expect_fetch_result(&mut master, to_hostile_peer, wanted, case, end);
+        let fetch_ended = expect_fetch_result(&mut master, to_hostile_peer, wanted, case, expected);
         hostile_peer.answer(&bulk, corrupt, fetch_ended).await;
         let stored_size = master.store.contains(wanted);
-        assert_eq!(stored_size.is_some(), end == FetchResult::Stored, "{case}");
+        assert_eq!(
+            stored_size.is_some(),
+            expected == FetchResult::Stored,
+            "{case}"
+        );
         for stored in master.store.list() {
             let digest = stored.expect("an object").digest;
             assert!(
@@ -267,6 +273,7 @@ impl HostilePeer {
         Self { store }
     }
 
+    /// Answers the master's requests with corrupted replies until `fetch_ended` completes.
     async fn answer(
         &self,
         bulk: &Link,
@@ -465,6 +472,7 @@ async fn a_file_that_changed_after_it_was_hashed_is_not_sent() {
     let client = client.await.expect("a client");
     master.expect_link_up().await;
     let path = world.dir.path().join("input");
+    // The digest of the original file. Each case puts something else at `path`.
     let digest = digest_of(&pattern(1, SMALL));
     for (case, replace_file) in cases {
         replace_file(&path, protected.path());

@@ -95,10 +95,10 @@ impl LoadHistory {
         let end_ms = self.samples.last().map_or(0, |last| last.at_ms);
         let mut age_divisor = AGE_DIVISOR;
         while self.samples.len() > SAMPLES_MAX / 4 * 3 {
-            // Two limits keep merged samples short. In the first pass, a sample may span 1/400 of
-            // the whole history, so that a chart of it stays detailed. It may also span only 1/100
-            // of its age, for example one minute if it is 100 minutes old. Each pass doubles both
-            // limits, and a divisor of 0 removes them.
+            // In the first pass, a merged sample may span at most:
+            // - 1/400 of the whole history, so that a chart of the history stays detailed;
+            // - 1/100 of the sample's age, for example one minute if it is 100 minutes old.
+            // Each further pass doubles both limits, until a divisor of 0 removes them.
             let longest_ms = (end_ms - begin_ms) / (4 * age_divisor).max(1);
             self.samples.dedup_by(|next, previous| {
                 let span_max_ms = longest_ms.min((end_ms - next.at_ms) / age_divisor.max(1));

@@ -1,8 +1,8 @@
 //! The lines that `muster explain` prints: a task's history and current state, and a file's
 //! locations.
 //!
-//! A child is a worker or foreman that is connected to the master. A task is leased ahead if a site
-//! receives it before its predecessors have finished.
+//! A line is sent as a `Sentence<Explanation>`. It normally holds the typed value, but a line from
+//! another release may be only text, which `legacy::sentences` then interprets.
 
 use serde::{Deserialize, Serialize};
 
@@ -20,7 +20,8 @@ use crate::{AttemptNo, Peer, Resources, Span, TaskId};
 pub enum Explanation {
     /// The current `state` of `task`. Always the last line.
     State { task: TaskId, state: CurrentState },
-    /// An `event` in the task's history. The event's child is `None` if it is no longer known.
+    /// An `event` in the task's history. The `Peer` is the worker or foreman involved, if it is
+    /// still known.
     Event {
         age: Span,
         event: TaskEvent<Option<Peer>>,
@@ -50,7 +51,8 @@ pub enum Explanation {
         files: u64,
         empty_stops: u8,
     },
-    /// The task has produced or read an output that exists in two versions.
+    /// The task has produced or read an output that was lost, and then recomputed with different
+    /// contents.
     MixedInput(MixedInput),
     /// A file at the master. `references` counts its uses in tasks, shared task settings and
     /// results.
@@ -67,13 +69,14 @@ pub enum Explanation {
 
 /// Where a task is, or why it waits. New variants must be appended.
 ///
-/// A `child` field is `None` if that child has left.
+/// A `child` is a worker or foreman directly below the master. It is `None` if it has left.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CurrentState {
     /// The task waits at the master.
     Waiting(Wait),
-    /// The task waits, and `child` will start it without involving the master.
+    /// The task was leased to `child` before its predecessors finished. When they do, `child`
+    /// starts it without involving the master.
     LeasedAhead { wait: Wait, child: Option<Peer> },
     /// `child` runs the task, or holds it until a slot is free.
     Leased {
@@ -175,11 +178,11 @@ pub enum TaskEnd {
     Cancelled,
 }
 
-/// The process that keeps an output which is not sent to the user.
+/// The process that keeps a site output, which is an output that is not sent to the user.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FileKeeper {
-    /// The file is not an output that stays at a site.
+    /// The file is not a site output.
     None,
     Master,
     Child(Peer),

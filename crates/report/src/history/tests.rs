@@ -6,6 +6,7 @@ use super::page::report_page;
 use super::*;
 
 /// Nine tasks succeed (10 s, two cores each). A tenth is evicted once, and then fails after 1 s.
+/// The log ends with an unknown event and a truncated line.
 pub(crate) fn sample_event_log() -> String {
     let mut lines = vec![
         r#"{"event":"slots_changed","lsn":1,"site":"a","name":"w1","role":"worker","slots":4,"at_ms":1000000}"#.to_owned(),
@@ -130,6 +131,7 @@ fn workers_are_drawn_by_pool_in_a_bounded_number_of_steps() {
     let chart = figures::over_time(&history, None);
     assert!(chart.panels[0].series[0].points.len() <= 801);
     let values = chart.draw("id").values;
+    // The unnamed pool is labelled with just its site. It had the even worker counts.
     assert_eq!(values.columns[1..3], ["a/gpu", "a"]);
     assert_eq!(values.rows.last().expect("rows")[1..3], ["4999", "5000"]);
     // Two pools with 3 hosts each.
@@ -139,6 +141,7 @@ fn workers_are_drawn_by_pool_in_a_bounded_number_of_steps() {
 #[test]
 fn stragglers_begin_at_three_times_the_mean() {
     let history = History::read(sample_event_log().as_bytes()).expect("the sample log is readable");
+    // The successful tasks ran for 10 s each.
     assert_eq!(figures::run_times(&history).limits, [30.0]);
 }
 
@@ -170,6 +173,7 @@ fn csv_reports_running_tasks_as_plain_numbers() {
 
     let table = tables::buckets_csv(&history);
 
+    // The last column is the mean number of running tasks: 720,000,000 ms of run time in 60 s.
     let running = table.lines().skip(1).map(|row| row.rsplit(',').next());
     assert_eq!(
         std::collections::BTreeSet::from_iter(running),
@@ -185,6 +189,7 @@ fn task_that_never_ran_is_not_counted_as_attempt() {
 
     let rows = tables::attempts(&history).rows;
 
+    // One row for the failed attempt of task 1, and one for the total.
     assert_eq!(rows.len(), 2, "{rows:?}");
     assert_eq!(rows[0][..2], ["failed", "1"]);
 }

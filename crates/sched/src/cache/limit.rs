@@ -1,6 +1,6 @@
 //! Computes a cache's size limit: the minimum of the configured limit, a limit based on free disk
 //! space, and a limit inferred from quota errors. This keeps the cache from filling the disk
-//! (guarantee X11).
+//! (guarantee X11 in `docs/reference/guarantees.md`).
 
 use muster_proto::space::DiskSpace;
 use muster_proto::{Span, Time};
@@ -44,7 +44,8 @@ impl CacheLimit {
         (self.space, self.disk_limit) = (space, space.cache_limit(stored_bytes));
         // The quota's size is unknown, so assume that it equals the cache's peak size. After a
         // quota error at 800 MB, the cache gets 400 MB, and the rest is left for the user's other
-        // files. If the cache later reaches 1000 MB without an error, the limit rises to 500 MB.
+        // files. Files in use cannot be evicted, so the cache can still outgrow its limit. If it
+        // reaches 1000 MB without an error, the quota must be larger, and the limit becomes 500 MB.
         self.quota_limit = if space.was_over_quota {
             Some((peak / 2, now + QUOTA_LIMIT_LIFETIME))
         } else {

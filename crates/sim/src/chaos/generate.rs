@@ -74,6 +74,7 @@ pub fn generate_world(seed: u64, profile: &Profile) -> GeneratedWorld {
         Focus::default()
     };
     let fault_rng = &mut rng.fork(5);
+    // Draw fault plans until one suits the features in `focus`.
     let mut fault_plan = focus.redraw(faults_favour, || {
         FaultPlan::draw(fault_rng, &profile.allowed_faults)
     });
@@ -287,8 +288,8 @@ impl TopologyBuilder {
             shape
         };
         let name = format!("worker{}", self.actors.len());
-        // Tasks request up to two units of the custom resource `CARD`. Workers with `LICENCE` get
-        // at least two, because they include each master's first worker, which must fit every task.
+        // Tasks request up to two units of the custom resource `CARD`. Each master's first worker
+        // must fit every task. It always has `LICENCE`, so give all such workers at least two.
         let cards = if features.contains(LICENCE) {
             rng.between(2, 3)
         } else {

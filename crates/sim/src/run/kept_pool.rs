@@ -222,6 +222,7 @@ impl OnDemandPool {
             if !is_refused {
                 requests.submit.push((*job, shape));
             }
+            // The planner cannot tell a refusal from a lost reply, after which the job does exist.
             let reply = if is_refused || self.draw_chance(self.message_loss_chance) {
                 Err("no answer".to_owned())
             } else {

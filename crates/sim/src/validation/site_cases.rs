@@ -1,8 +1,9 @@
 //! Validation workloads that compare simulated and real scheduling: tasks of many sizes, several
 //! submitters, unequal sites, and pools.
 //!
-//! Each workload is an ordinary scenario with lists of jobs. The real run starts the sites, workers
-//! and pools of that scenario, and submits its lists as tables of tasks that sleep.
+//! Each workload becomes an ordinary simulator scenario in TOML, which lists every task with its
+//! run time, cores and memory. The real run starts the same sites, workers and pools, and submits
+//! tasks that sleep for the listed times.
 
 use std::cmp::Reverse;
 
@@ -24,6 +25,7 @@ pub struct SiteCase {
     submits: &'static [Submit],
 }
 
+/// Tasks that are submitted together.
 #[derive(Clone, Copy, Debug)]
 struct Submit {
     /// Additional TOML keys for the submit's `[[work]]` table.

@@ -3,7 +3,7 @@
 //!
 //! Segments are requested in order. Over TCP, each transfer thread handles one long segment at a
 //! time. Over QUIC, as many segments are in flight as fit into the connection's window. Each
-//! segment passes its bytes to other threads, which verify and write them.
+//! segment is read in *chunks* of varying size, which other threads verify and write.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -263,6 +263,7 @@ impl Segment {
             if let Some(credit) = &mut self.credit {
                 credit.consume(bytes as u64);
             }
+            // A complete segment has returned above, so a finished stream has ended too early.
             if status? == ReadStatus::Finished {
                 return Err(TransferError::ConnectionLost.into());
             }

@@ -1,11 +1,14 @@
 //! `muster site remove`: takes a site out of the federation without losing anything.
 //!
-//! All checks run before anything is changed, and each step is idempotent. The order of the steps
-//! matters:
+//! All checks run before anything is changed, and each step is idempotent. The steps are:
 //!
-//! - Collecting results needs the site's foreman and ssh tunnel.
-//! - A primary master needs the catalog to drop its standby.
-//! - A catalog replica must still be running to vote on its own removal.
+//! 1. If a standby master at the site has taken over a project, hand the project back.
+//! 2. Drain the site. Collecting its results still needs its foreman and ssh tunnel.
+//! 3. Stop mirroring projects to the site's standbys. This needs a working catalog.
+//! 4. Remove the site's pools, foreman and standbys.
+//! 5. Take the site's replica out of the catalog, and only then stop the replica, because it votes
+//!    on its own removal.
+//! 6. Remove the tunnel, revoke the site's keys, and forget the site.
 
 use std::collections::BTreeSet;
 

@@ -16,7 +16,8 @@ use crate::page::section;
 /// submits follow, newest first.
 pub(super) fn submits(project: &LiveProject) -> Markup {
     let mut submits: Vec<&SubmitProgress> = project.overview.submits.iter().rev().collect();
-    // Sort by total size, so that the order is stable as tasks end.
+    // Sort by all tasks instead of the open (unfinished) ones, so that the bars do not swap places
+    // as tasks end.
     submits.sort_by_key(|submit| Reverse((submit.open > 0).then(|| task_count_of(submit))));
     let listed_open = submits
         .iter()
