@@ -34,6 +34,8 @@ fn x12_output_is_stored_from_any_site_without_a_copy_at_the_master() {
             .ended_with(0)
     };
 
+    // Run the task at the storage's site, at its parent site, at an unrelated site, and directly
+    // under the master.
     for (name, parent) in parents {
         let mut worker = worker(&fixture, name, &parent);
         let script = sh("mkdir -p d/e; head -c 3000000 /dev/urandom > d/e/big; cksum < d/e/big");
@@ -83,9 +85,9 @@ fn failed_write_is_retried_without_rerunning_the_task() {
     storage_site.stop();
     // Restart the site with read-only storage, so that the tasks run but their writes fail.
     let mut storage_site = site(&fixture, "nd", &master.address(), "--data results=results");
-    let mut first = worker(&fixture, "nd", &storage_site.address());
+    let mut first_worker = worker(&fixture, "nd", &storage_site.address());
     run("wait all", 1);
-    first.stop();
+    first_worker.stop();
     storage_site.kill();
     let mut storage_site = site(
         &fixture,
@@ -128,6 +130,7 @@ fn u2_a_resume_compares_the_inputs_at_a_site() {
     };
     let run = |option: &str| fixture.run(line(option), LONG).ended_with(0);
 
+    // Each task prints its name, the contents of its own file, and those of the files in `all`.
     assert_eq!(run("--dry-run").stdout.lines().count(), 2);
     assert_eq!(run("").stdout, "a11\nb11\n");
     assert_eq!(run("--resume-changed").stdout, "");
@@ -177,15 +180,18 @@ fn u2_a_resume_repeats_the_tasks_whose_outputs_have_left_the_storage() {
     fixture.write("results/edited/o", "other\n");
     fixture.write("results/copied/o", "first\n");
 
-    let kept = resume("--resume").ended_with(0);
+    // A plain `--resume` only warns about the outputs that are gone or changed.
+    let plain_resume = resume("--resume").ended_with(0);
     assert!(
-        kept.stderr
+        plain_resume
+            .stderr
             .contains("2 tasks that succeeded before had an output"),
         "{}",
-        kept.stderr
+        plain_resume.stderr
     );
     let is_reported_changed = |name| {
-        kept.stderr
+        plain_resume
+            .stderr
             .contains(&format!("nd:results/{name}/o was changed"))
     };
     assert_eq!(
@@ -193,6 +199,7 @@ fn u2_a_resume_repeats_the_tasks_whose_outputs_have_left_the_storage() {
         [true, false, false]
     );
     assert!(!fixture.work().join("results/deleted").exists());
+    // The command fails because of `edited`: Muster does not overwrite the user's changes.
     assert_eq!(
         resume("--resume-changed").ended_with(1).stdout,
         "deleted\nreplaced\n"
@@ -297,6 +304,7 @@ fn a_foreman_reports_at_its_start_why_it_cannot_read_a_remote() {
         "--remote-data d=test:bucket",
     );
 
+    // Wait until the foreman is ready.
     foreman.address();
     let log = foreman.log();
     assert!(
@@ -347,6 +355,8 @@ fn x12_a_write_that_would_lose_a_file_is_refused() {
         "will write this file",
     );
     let _worker = worker(&fixture, "nd", &storage_site.address());
+    // The two queued tasks write different contents to `x`, so one fails. A task that is submitted
+    // afterwards may replace `x`.
     let both = fixture.run("wait all", LONG).ended_with(1);
     assert!(
         both.stderr.contains("has written another file there"),

@@ -69,14 +69,14 @@ fn a_rule_runs_again_after_a_change_deep_in_its_directory() {
 #[test]
 fn rule_reruns_after_only_its_predecessor_was_rerun() {
     let fixture = Fixture::new();
-    let (first, second) = ("m: a\n\tcat a > m\n", "b: m\n\tcat m > b\n");
-    fixture.write("Makeflow", [first, second].concat());
+    let (rule_m, rule_b) = ("m: a\n\tcat a > m\n", "b: m\n\tcat m > b\n");
+    fixture.write("Makeflow", [rule_m, rule_b].concat());
     fixture.write("a", "one");
     assert_eq!(make(&fixture), "one");
     fixture.write("a", "later");
-    fixture.write("Makeflow", first);
+    fixture.write("Makeflow", rule_m);
     make(&fixture);
-    fixture.write("Makeflow", [first, second].concat());
+    fixture.write("Makeflow", [rule_m, rule_b].concat());
     assert_eq!(make(&fixture), "later");
 }
 
@@ -144,6 +144,7 @@ fn an_output_directory_may_be_a_link_be_read_only_or_hold_a_source() {
              b: d e\n\tcat d/x e/x > b\n"
         );
         fixture.write("Makeflow", rules);
+        // The rule appends to `d/x`, so this also shows that the old `d/x` was removed first.
         assert_eq!(make(&fixture), format!("source\n{word}\n{word}\n"));
     }
     fixture.run("makeflow --clean", LONG).ended_with(0);
@@ -169,9 +170,9 @@ fn user_files_survive_failures_and_garbage_collection() {
 
 #[test]
 fn user_directory_at_a_former_output_path_is_kept() {
-    for (first, code) in [("false", 1), ("echo 1 > d", 0)] {
+    for (old_command, code) in [("false", 1), ("echo 1 > d", 0)] {
         let fixture = Fixture::new();
-        fixture.write("Makeflow", format!("d:\n\t{first}\n"));
+        fixture.write("Makeflow", format!("d:\n\t{old_command}\n"));
         fixture.run("makeflow", LONG).ended_with(code);
         fs::remove_file(fixture.work().join("d")).ok();
         fixture.write("d/notes", "mine");
@@ -246,6 +247,7 @@ fn wrappers_and_variables_reach_the_rules_of_nested_workflows() {
             "Makeflow",
             format!("export V={variable}\nb: inner\n\tMAKEFLOW inner\n"),
         );
+        // Rewrite the script only if it changes, so that its timestamp does not cause the rerun.
         if std::mem::replace(&mut last_script, script) != script {
             fixture.write("wrap", format!("X={script} exec \"$@\""));
         }
@@ -366,6 +368,7 @@ fn tables_are_computed_again_after_their_data_have_changed() {
             set_mtime(&fixture, name, earlier);
         }
     }
+    // The results of the first round were moved aside.
     assert_eq!(fixture.read("cells.outdated"), "1 1 3\n");
 }
 

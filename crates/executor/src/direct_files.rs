@@ -35,6 +35,7 @@ pub(super) fn place_input(direct_dir: &Path, input: &DirectInput) -> Result<(), 
     let move_result = fs::rename(&copy, &name).or_else(|_| {
         // Fall back to copying, because files cannot be renamed into an overlay mount.
         let metadata = copy.metadata()?;
+        // `copy_input` checks its source's ctime, so give it the ctime of the prepared copy.
         let changed_ns = muster_store::direct_copy::changed_ns(&metadata);
         let prepared_input = DirectInput {
             changed_ns,

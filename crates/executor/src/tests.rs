@@ -53,7 +53,7 @@ fn worker_process() {
         return;
     };
     // From `index` on, the arguments are `WORKER --skip DIR --skip MARKER --skip N`, where `N` is
-    // an index into `CONFINEMENTS`.
+    // an index into `CONFINEMENTS`. The `--skip` options make the test harness accept the values.
     let confinement = CONFINEMENTS[argv[index + 6]
         .parse::<usize>()
         .expect("the confinement index is a number")];
@@ -248,7 +248,7 @@ impl Supervisor {
     }
 
     /// Returns the next result. Its `dropped_files` omits the files that were dropped only because
-    /// no output names them.
+    /// they were not declared as outputs.
     fn receive_result(&mut self) -> FinishedRun {
         match self.receive() {
             Some(FromSupervisor::Finished(mut finished)) => {

@@ -35,6 +35,7 @@ impl Diagnostic for RecordError {
     }
 
     fn exit_code(&self) -> ExitCode {
+        // `muster journal` reuses this exit code for a damaged journal.
         ExitCode::TimedOut
     }
 }

@@ -119,8 +119,8 @@ impl RelPath {
         &self.0
     }
 
-    /// Returns the part of this path after `ancestor`, which is empty or begins with a slash. Returns
-    /// `None` if the path is not at or below `ancestor`.
+    /// Returns the rest of this path after `ancestor`: for example, `/b` for `a/b` below `a`, or an
+    /// empty string if they are equal. Returns `None` if the path is not at or below `ancestor`.
     pub fn below(&self, ancestor: &RelPath) -> Option<&str> {
         let rest = self.0.strip_prefix(ancestor.as_str())?;
         (rest.is_empty() || rest.starts_with('/')).then_some(rest)

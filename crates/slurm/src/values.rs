@@ -19,7 +19,7 @@ pub struct ArraySpec {
 pub struct TimeLimitSignal {
     pub signal: i32,
     pub before_s: u64,
-    /// Whether the signal goes to the script instead of its steps.
+    /// Whether the signal goes to the batch script instead of its job steps (`srun` commands).
     pub is_for_script: bool,
 }
 
@@ -96,8 +96,8 @@ pub fn parse_time_limit_signal(text: &str) -> Result<TimeLimitSignal> {
 /// Parses a signal name or number.
 pub fn parse_signal(text: &str) -> Result<i32> {
     let name = text.to_uppercase();
-    let mut candidate = (1..).zip(SIGNALS.split(' '));
-    let matching = candidate.find(|(number, candidate)| {
+    let mut signals = (1..).zip(SIGNALS.split(' '));
+    let matching = signals.find(|(number, candidate)| {
         *candidate == name.trim_start_matches("SIG") || number.to_string() == name
     });
     Ok(matching.context("unknown signal")?.0)

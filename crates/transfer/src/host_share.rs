@@ -66,7 +66,7 @@ impl ShareDir {
 
     /// Opens the store of the master `peer`, if that master runs on the same host. `port` is the
     /// port that the caller connected to. If the master listens on a different port, a proxy lies
-    /// in between. The result is then `None`, so that files do not bypass the proxy.
+    /// in between. `PerUser` then returns `None`, so that files do not bypass the proxy.
     pub fn open_master_store(
         &self,
         credentials: &Credentials,
@@ -77,7 +77,7 @@ impl ShareDir {
         HostShare::open_master_store(&dir, &self.master_entry_name(peer, port)).ok()
     }
 
-    /// Returns the name of a master's entry. An explicitly configured directory omits the port.
+    /// Returns the name under which a master registers. Only `PerUser` names include the port.
     fn master_entry_name(&self, peer: &Peer, port: u16) -> String {
         match self {
             ShareDir::Path(_) => entry_name(peer),

@@ -86,7 +86,8 @@ impl Variants {
         self.counter.next_free(is_used)
     }
 
-    /// Records the numbers of new variants. No assignment is sent until the record is durable.
+    /// Journals the counter, so that a restarted master does not reuse a variant's number. No
+    /// assignment is sent until the record is durable.
     pub fn record_numbers(&self, journal: &mut MasterJournal, out: &mut Vec<Effect>) {
         let count = self.counter.0;
         if count != journal.state().template_count {
@@ -134,13 +135,14 @@ impl Variants {
             .made_inputs()
             .iter()
             .any(|input| input.pack.is_some());
+        // Without `progress`, the task has received no inputs since it was submitted.
         if open_task.body.progress.is_none() {
             return Some(task_variant.unwrap_or(origin));
         }
         let submitted = &state.templates.get(&origin)?.template;
         // Older workers and foremen cannot handle every input that a task receives from other
         // tasks. They need a capability for a very large task description (`weight` is its size in
-        // bytes), for archives, and for overlays.
+        // bytes), for archives, and for overlays (files that are merged into another input).
         let mut needs = Capabilities::of_weight(submitted.weight() + open_task.body.weight());
         if has_archive {
             needs = needs | Capabilities::PACKED_INPUTS;
@@ -359,7 +361,7 @@ impl VariantSettings {
         template
     }
 
-    /// The smallest value in sort order.
+    /// Settings that require nothing. They are also the smallest value in sort order.
     const MIN: VariantSettings = VariantSettings {
         resources: Resources::cores(0),
         processor_level: 0,

@@ -5,6 +5,8 @@
 //! *second try* is an automatic rerun after a task exceeded its memory or hit an illegal
 //! instruction (signal 4). In both cases the master sends the worker a new *template*: the numbered
 //! set of task settings that includes the resources.
+//!
+//! The prefix `m14_` refers to `docs/reference/guarantees.md`.
 
 use std::sync::Arc;
 
@@ -125,6 +127,7 @@ fn allocation_follows_measured_memory_and_grows_when_exceeded() {
         running[0],
         AttemptEnd::Ran(result_with_memory(Err(out_of_memory), 110)),
     );
+    // The second try gets twice the memory.
     let larger = templates(&harness.take_frames(worker));
     assert_eq!(
         larger.last().map(|sent| sent.resources.memory_bytes),
@@ -191,6 +194,7 @@ fn no_template_number_is_used_again_after_a_restart() {
                 panic!("nothing is assigned");
             };
             let task = &assign.tasks[0];
+            // The frame is sent only once the journal is durable up to the record `gate`.
             let mut durable = muster_master::DurableState::default();
             harness.journal[..gate.0 as usize]
                 .iter()
@@ -239,6 +243,7 @@ fn allocation_does_not_affect_another_submit_with_the_same_request() {
         );
     }
     let frames = harness.take_frames(worker);
+    // The sixth task has shrunk, so it fits beside the plain task, which still requests 800 MiB.
     assert_eq!(assigned(&frames).len(), 2);
     assert!(templates(&frames).iter().any(|sent| **sent == plain));
 }
@@ -260,13 +265,15 @@ fn m14_a_second_try_fits_a_worker_with_the_processor_that_the_task_needs() {
     let mut illegal = result_with_memory(Err(Failure::Signal(4)), 1);
     Arc::make_mut(&mut illegal).measured.processor_level = 2;
     harness.end(old, attempt, AttemptEnd::Ran(illegal));
+    // The second try needs level 3. It first goes to `old`, which refuses it, and then to `new`.
     let refused = harness.take_assigned(old)[0];
     harness.lose(old, refused, muster_proto::outcome::Loss::NotServed);
     let attempt = harness.take_assigned(new)[0];
 
     harness.end(new, attempt, out_of_memory_at(1_000));
 
-    // Doubling would give 2,000 MiB, but the only level 3 worker has 1,500 MiB.
+    // Doubling would give 2,000 MiB, but the only level 3 worker has 1,500 MiB. The new
+    // template is again sent to `old` first.
     assert_eq!(last_assigned_memory(&mut harness, old), Some(1_500));
 }
 
@@ -291,6 +298,8 @@ fn a_second_try_gets_more_at_a_worker_that_is_smaller_than_the_request() {
             AttemptEnd::Ran(result_with_memory(Ok(()), 128)),
         );
     }
+    // The large worker withdraws. The small one has less than the submitted 8,000 MiB, but enough
+    // to double the measured 128 MiB.
     harness.offer(large, 0);
     let small = harness.add_worker("small", 0);
     offer(&mut harness, small, with_memory(1, 2_000), 2);
@@ -335,6 +344,7 @@ fn a_late_result_gives_a_second_try_to_a_task_that_waits_already() {
     let worker = harness.connect(&crate::harness::peer(muster_proto::Role::Worker, "w1"));
     offer(&mut harness, worker, with_memory(1, 8_000), 2);
 
+    // The restarted master has queued task 1 again when the result of its first attempt arrives.
     harness.end(
         worker,
         muster_testkit::samples::first(1),

@@ -62,7 +62,7 @@ pub(super) struct ConnectionInfo {
     pub(super) round_trip: watch::Sender<Span>,
     /// The address from which the replica sees this process.
     pub(super) seen_from: watch::Sender<Option<IpAddr>>,
-    /// The members' addresses, which are polled while this channel has a receiver.
+    /// The members' addresses. Subscribing to this channel makes the connection poll for them.
     pub(super) members: watch::Sender<Vec<String>>,
 }
 
@@ -248,7 +248,7 @@ impl ClientConnection {
         if !hint.is_empty() {
             let dials = hint.into_iter();
             let dials = dials.map(|address| (self.last_replica, Duration::ZERO, address));
-            if let Some(connection) = self.dial_first(dials.collect(), self.leader_timeout).await {
+            if let Some(connection) = self.race_dials(dials.collect(), self.leader_timeout).await {
                 return Some(connection);
             }
             self.leader_timeout = (self.leader_timeout * 2).min(DIAL_TIMEOUT_MAX);
@@ -271,12 +271,12 @@ impl ClientConnection {
             );
         }
         let stagger = STAGGER * u32::try_from(self.replicas.len()).unwrap_or(1);
-        self.dial_first(dials, self.dial_timeout + stagger).await
+        self.race_dials(dials, self.dial_timeout + stagger).await
     }
 
     /// Starts the `dials`, each given as `(replica index, delay, address)`. Returns the first
     /// connection made within `time_limit`, which may come from an earlier round.
-    async fn dial_first(
+    async fn race_dials(
         &mut self,
         dials: Vec<(usize, Duration, SocketAddr)>,
         time_limit: Duration,
@@ -453,7 +453,7 @@ impl ClientConnection {
         }
     }
 
-    /// Encodes a request into the write buffer `write_buffer`, and records the request as sent.
+    /// Encodes a request into `write_buffer`, and records the request as sent.
     fn send_request(&mut self, request: PendingRequest, write_buffer: &mut Vec<u8>) {
         let PendingRequest {
             operation,
@@ -625,8 +625,8 @@ const MEMBERS_TIMEOUT: Span = Span::secs(8);
 const MEMBERS_MAX: u32 = 32;
 /// The largest round-trip time to which timeouts adapt.
 const ROUND_TRIP_MAX: Span = Span::secs(4);
-/// Initial timeout for a round of dials. It is short because QUIC resends a lost first packet only
-/// after one second, which would delay the clients of a replica that has just started.
+/// Initial timeout for a round of dials. If a replica is still starting, it misses the first
+/// packet, and QUIC resends that packet only after one second. A new round reaches it sooner.
 const DIAL_TIMEOUT_MIN: Duration = Duration::from_millis(300);
 /// Maximum timeout for a round of dials.
 const DIAL_TIMEOUT_MAX: Duration = Duration::from_secs(3);

@@ -49,7 +49,7 @@ pub enum Need {
     NewKey,
     /// The certificate is expired or not yet valid. A renewal is tried first, then a new key.
     Recovery,
-    /// Peers refuse the certificate's key.
+    /// The certificate is unusable and cannot be renewed, so its key must be replaced.
     Replacement,
 }
 

@@ -1,8 +1,9 @@
 //! Tests that no input from a peer causes a panic, allocates much more than its own size, or
 //! bypasses a limit.
 //!
-//! `header[6]` is a frame's schema, the version of its payload format. `[4..]` skips the length
-//! prefix of a file transfer ("bulk") message.
+//! A frame's header holds the payload's length (bytes 0 to 3), the frame's kind (4 and 5) and its
+//! schema (6 and 7), which is the version of the payload format. A file transfer ("bulk") message
+//! starts with only a four-byte length, which the tests skip with `[4..]`.
 
 use std::sync::Arc;
 
@@ -77,6 +78,8 @@ fn round_trip(frame: impl Into<Frame>) -> Result<Frame, WireError> {
     Frame::decode(Header::read(*head)?, payload)
 }
 
+/// Checks that the receiver refuses `frame` with `WireError::Beyond`, which covers invalid values
+/// as well as oversized ones.
 fn assert_exceeds_limit(frame: impl Into<Frame>, description: &str) {
     let frame = frame.into();
     let kind = frame.kind() as u16;

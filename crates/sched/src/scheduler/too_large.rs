@@ -2,8 +2,8 @@
 //! foreman (guarantee W4).
 //!
 //! The size of a task's files is not known until the task runs. If they do not fit, the task tries
-//! each of the other children once. The first child is not at fault, and continues to get other
-//! tasks.
+//! other children, each once and at most `DISKS_TRIED_MAX` in total. A child whose disk was too
+//! small is not at fault, and continues to get other tasks.
 
 use muster_proto::TaskKey;
 use muster_proto::limits::DISKS_TRIED_MAX;

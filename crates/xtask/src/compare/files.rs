@@ -37,7 +37,9 @@ use load::FileWorkload;
 /// A system under test.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Contender {
+    /// The baseline with `cp` processes.
     Cp,
+    /// The baseline with `fs::copy`.
     Copy,
     Muster,
     WorkQueue,

@@ -1,7 +1,9 @@
-//! Detects missing paths without a request to the file server for each path.
+//! Speeds up look-ups of paths that do not exist.
 //!
-//! Any argument may name a file, but most do not: `--array 1-100000` has only numbers. After many
-//! failed look-ups in one directory, a single listing answers the rest.
+//! Muster checks whether each argument of a task names a file. Most do not: `--array 1-100000` has
+//! only numbers. On a network file system, each check costs a request to the server. So after many
+//! failed look-ups in one directory, the directory is listed once, and names that are not in the
+//! listing are known to be missing.
 
 use std::collections::{HashMap, HashSet};
 use std::ffi::OsString;

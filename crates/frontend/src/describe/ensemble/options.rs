@@ -1,5 +1,5 @@
 //! Parses the task options that may contain placeholders: environment variables, inputs and
-//! outputs.
+//! outputs. For example, the `{}` in `--output {}.out` stands for each task's argument.
 
 use muster_proto::task::{OutputLocation, WHOLE_DIRECTORY};
 
@@ -58,6 +58,7 @@ pub(super) fn check_placeholders(
     sources: &ArgumentSources,
 ) -> Result<Vec<String>, EnsembleError> {
     let parse = |text| PlaceholderText::new(text, sources);
+    // A file name cannot contain `{%}`, the slot number, which is unknown until the task starts.
     if let Some(text) = file_option_values(spec).find(|text| parse(text).has_slot()) {
         return Err(InvalidArguments::SlotOfFile(text.to_owned()).into());
     }

@@ -1,5 +1,7 @@
 //! Tests that a journal recovers if its disk fills up during a compaction. The compaction's copy of
 //! the records takes up space, which must be freed so that commits can succeed again.
+//!
+//! The prefix `m6_` refers to `docs/reference/guarantees.md`.
 
 use std::time::Duration;
 
@@ -26,6 +28,7 @@ async fn m6_a_failed_commit_frees_the_space_of_an_unfinished_compaction() {
     while !journal.compaction_thread.as_ref().unwrap().is_finished() {
         thread::yield_now();
     }
+    // The copy is written, but does not replace the old records until `maintain` is called again.
     disk.fill();
     let next = Lsn(journal.durable().0 + 1);
     let backend = LateCompaction {

@@ -2,8 +2,8 @@
 //! settings common to its tasks. Each task has a *body* with its own settings, and a simulated
 //! *program* (`ChaosTask`) that determines how it behaves.
 //!
-//! Some draws are "steered": repeated until they favour the pair of features that the test focuses
-//! on. An in-place task runs in a shared directory instead of a sandbox.
+//! A test may *focus* on a pair of features, such as retries and cancellation. Some draws are then
+//! *steered*: they are repeated until the drawn value is likely to exercise these features.
 //!
 //! `draw_body` lists every field of `TaskBody`, so a new field is a compile error until the
 //! generator covers it.
@@ -87,8 +87,8 @@ impl TopologyBuilder {
             ])
         });
         // Leave some submits unsteered, because some feature pairs need an ordinary submit as well.
-        // For example, a batch job is retried only when an ordinary task that it depends on is
-        // retried.
+        // For example, a task submitted with `sbatch` is retried only when an ordinary task that it
+        // depends on is retried.
         let template_focus = if self.tasks_generated % 4 == 3 {
             Focus::default()
         } else {
@@ -140,8 +140,8 @@ impl TopologyBuilder {
         UserAction::Submit(Arc::new(template), tasks)
     }
 
-    /// Draws the program of the latest task. Only every third program is steered, because most of
-    /// the steered programs fail, and other features need successful tasks.
+    /// Draws the program of the latest task. Only every third program is steered, because most
+    /// steered programs make their task fail, and other features need successful tasks.
     pub(super) fn draw_steered_program(
         &self,
         rng: &mut Rng,
@@ -181,7 +181,7 @@ fn draw_storage(seed: u64, context: &SubmitContext, template: &Template) -> Opti
 }
 
 /// Draws the template of a submit whose tasks take about `typical_run_us`. Avoids the settings that
-/// clients reject for in-place tasks.
+/// clients reject for in-place tasks, which run in a shared directory instead of a sandbox.
 pub(super) fn draw_template(
     rng: &mut Rng,
     context: &SubmitContext,
@@ -189,8 +189,8 @@ pub(super) fn draw_template(
     typical_run_us: u64,
 ) -> Template {
     let is_in_place = rng.permille(200);
-    let is_batch_job = is_in_place && rng.permille(500);
-    let checkpoint = is_batch_job || rng.permille(450);
+    let is_sbatch = is_in_place && rng.permille(500);
+    let checkpoint = is_sbatch || rng.permille(450);
     let in_sandbox = |rng: &mut Rng, permille| !is_in_place && rng.permille(permille);
     let data = context.site_data.as_ref();
     let (inputs, mut outputs) = if is_in_place {
@@ -198,7 +198,7 @@ pub(super) fn draw_template(
     } else {
         (draw_common_inputs(rng, data), draw_outputs(rng))
     };
-    if checkpoint && !is_batch_job {
+    if checkpoint && !is_sbatch {
         outputs.push(output(
             STATE,
             ReturnWhen::Checkpoint,
@@ -233,7 +233,7 @@ pub(super) fn draw_template(
             .then(|| Span::millis(*rng.pick(&[16, 400, 2_000]))),
         checkpoint,
         excluded_paths: Vec::new(),
-        checkpoint_interval: (checkpoint && !is_batch_job && rng.permille(400))
+        checkpoint_interval: (checkpoint && !is_sbatch && rng.permille(400))
             .then(|| Span(typical_run_us / rng.between(2, 5))),
         software: in_sandbox(rng, 250).then(|| draw_software(rng)),
         features: Vec::from_iter(rng.permille(250).then(|| LICENCE.to_owned())),
@@ -248,13 +248,13 @@ pub(super) fn draw_template(
         side_effects: rng.permille(100),
         prefers_bash: submit_number.is_multiple_of(2),
         excluded: Vec::from_iter((context.excludable.clone()).filter(|_| submit_number % 7 == 3)),
-        // Only Muster sets `time_need`, when a batch job ends. Users never do.
+        // Only Muster sets `time_need`, when a worker's batch job ends. Users never do.
         time_need: None,
         // Send arbitrary values for `submitter` and `body_needs`, which the master must overwrite.
         submitter: rng.permille(100).then(|| "somebody".to_owned()),
         direct_dir: None,
         body_needs: *rng.pick(&[Capabilities::NONE, Capabilities::SOFTWARE]),
-        batch_job: is_batch_job.then(|| "{}".to_owned()),
+        batch_job: is_sbatch.then(|| "{}".to_owned()),
         output_dir: draw_output_dir(rng),
         submit: rng
             .permille(700)
@@ -334,14 +334,14 @@ pub(super) fn draw_program(
     task_uid: u64,
     run_time_us: u64,
 ) -> ChaosTask {
-    let is_batch_job = template.batch_job.is_some();
-    let steps = if template.checkpoint && !is_batch_job {
+    let is_sbatch = template.batch_job.is_some();
+    let steps = if template.checkpoint && !is_sbatch {
         rng.between(1, 6)
     } else {
         1
     };
     let stall_permille = match rng.below(25) {
-        0 if template.checkpoint && !is_batch_job => 1_000,
+        0 if template.checkpoint && !is_sbatch => 1_000,
         1..4 if template.checkpoint => 300,
         _ => 0,
     };

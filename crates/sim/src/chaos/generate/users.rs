@@ -1,4 +1,7 @@
 //! Generates the simulated users of a chaos test and their scripts of timed actions.
+//!
+//! A test may focus on a pair of features. `focus.prefer(features, a, b)` returns `a` if one of
+//! `features` is in focus, and `b` otherwise. `Time` and `Span` values are in microseconds.
 
 use muster_proto::certificates::PEOPLE;
 use muster_proto::rng::Rng;

@@ -36,8 +36,8 @@ enum ModelEvent {
     Begin { pilot: usize },
     /// The batch system evicts a pilot.
     Evict { pilot: usize },
-    /// A task ends. The event is stale if the pilot's `generation` no longer equals `run`.
-    Done { pilot: usize, run: u32 },
+    /// A task ends. The event is stale if the pilot's `generation` has changed since.
+    Done { pilot: usize, generation: u32 },
     /// The master notices that a task's worker has vanished.
     Missed { task: u64 },
 }
@@ -147,7 +147,9 @@ impl<'s> MonthModel<'s> {
                     self.enqueue_pilot(pilot);
                 }
             }
-            ModelEvent::Done { pilot, run } if self.pilots[pilot].generation == run => {
+            ModelEvent::Done { pilot, generation }
+                if self.pilots[pilot].generation == generation =>
+            {
                 let (task, since) = self.pilots[pilot].task.take().unwrap();
                 if self
                     .rng
@@ -199,10 +201,10 @@ impl<'s> MonthModel<'s> {
         self.pilots[pilot].task = Some((task, self.now));
         // Seed by task, so that all attempts of a task have the same run time.
         let mut rng = Rng::new(mix(mix(task) ^ self.seed));
-        let run = self.pilots[pilot].generation;
+        let generation = self.pilots[pilot].generation;
         self.schedule_in(
             self.work.run_time.draw(&mut rng),
-            ModelEvent::Done { pilot, run },
+            ModelEvent::Done { pilot, generation },
         );
     }
 
