@@ -89,7 +89,7 @@ impl<'a> Daemon<'a> {
         daemon
     }
 
-    /// Starts a daemon that has no port file, such as a worker, without waiting for it.
+    /// Starts a daemon that does not announce a port, such as a worker. Does not wait for it.
     pub fn mute(fixture: &'a Fixture, name: &str, line: impl CommandLine) -> Daemon<'a> {
         let mut daemon = Daemon::new(fixture, name, line);
         daemon.start();

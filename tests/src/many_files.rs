@@ -33,6 +33,7 @@ fn only_tasks_whose_copies_would_exceed_the_cache_get_a_user_namespace() {
 
         let (large, small) = (run("--input data"), run("--input data/1"));
 
+        // The options only decide about user namespaces, so a root worker mounts in every case.
         let mounts = if expects_overlay || is_root {
             "1\n"
         } else {
@@ -96,6 +97,7 @@ fn outputs_beyond_the_result_limit_stay_sparse() {
         );
         blocks += std::os::unix::fs::MetadataExt::blocks(&path.metadata().expect("an output"));
     }
+    // On average, each 1.1 MB file occupies less than 300 kB on disk.
     assert!(blocks * 512 < 200 * 300_000, "{blocks} blocks");
 }
 

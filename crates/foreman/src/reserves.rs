@@ -1,6 +1,9 @@
 //! Reserves: waiting tasks that a master hands to the site in advance, so that the site has work to
 //! start while the master is unreachable (guarantee F8). Each task in a reserve is an *entry*.
 //!
+//! When the link to the master is lost, an entry is queued (`Ready`) and then placed on a worker
+//! (`Leased`). Its result is stored at the site (spooled) until the master returns.
+//!
 //! ```text
 //!          added             link lost              placed            result
 //! master ─────────> entry ──────────────> Ready ───────────> Leased ─────────> spooled
@@ -35,7 +38,8 @@ use crate::{Effect, Foreman, SiteState, SpoolEvent};
 use inputs::ReserveInputs;
 pub(crate) use restarts::is_kept_at_site;
 
-/// The in-memory state of the reserves. It has the same masters as `StoredReserves`.
+/// The in-memory state of the reserves. `StoredReserves` holds the journalled state for the same
+/// masters.
 #[derive(Debug, Default)]
 pub(crate) struct SiteReserves {
     by_master: BTreeMap<MasterId, LiveReserve>,
@@ -162,8 +166,8 @@ impl Foreman {
         self.add_entries(master, added, out);
     }
 
-    /// Journals a master's drain windows, the periods in which a host or site must not get its
-    /// tasks. The reserve must respect them even after a restart.
+    /// Journals a master's drain windows, the periods in which a host or site must not get that
+    /// master's tasks. The reserve must respect the windows even after a restart.
     pub(crate) fn record_drains(&mut self, link: LinkId, drains: &Drains, out: &mut Vec<Effect>) {
         let reserve = self.stored_reserves().by_master.get(&drains.master);
         if self.links.parents.is_route_to(link, drains.master)

@@ -12,7 +12,7 @@ pub struct SubmitBackoff {
     refusals: u32,
     /// The time at which the next job may be submitted.
     pub until_ms: WallMs,
-    /// Whether the pool is paused until the user resumes it.
+    /// Whether the final retry was refused too, so the pool is paused until the user resumes it.
     pub is_final: bool,
     /// The batch system's error message.
     pub reason: String,

@@ -3,13 +3,11 @@
 //!
 //! Suppose that a master is backed up after task 100, issues tasks 101 to 150, and is then
 //! restored. The restored master must not issue 101 again, so it skips a block of numbers. Each
-//! number is also recorded with the incarnation that issued it. An incarnation is one lifetime of
-//! the master process.
+//! number is also recorded with the incarnation (one lifetime of a master process) that issued it.
 //!
-//! A task's number and incarnation form its [`TaskIdentity`]. Suppose that two masters both say
-//! that incarnation A issued task 90. A was a single process, so both got their state from A, after
-//! it had issued 90. Numbers are issued in order, so that state already held tasks 1 to 89.
-//! Comparing one identity therefore shows that the masters agree on all earlier tasks too.
+//! A task's number and incarnation form its [`TaskIdentity`]. If two copies of a master agree on
+//! one identity, they also agree on all earlier tasks. For example, if both say that incarnation A
+//! issued task 90, both have inherited A's state, which by then already held tasks 1 to 89.
 
 use serde::{Deserialize, Serialize};
 
@@ -172,8 +170,8 @@ impl Numbering {
 
     /// Merges the oldest two ranges that have no gap between them, and forgets their incarnations.
     ///
-    /// Such a pair always exists. Only restores leave gaps, and the task numbers would run out
-    /// before there were `ISSUED_RANGES_MAX` gaps.
+    /// Such a pair always exists. Only restores leave gaps, and each gap is so large that the task
+    /// numbers would run out before there were `ISSUED_RANGES_MAX` gaps.
     fn merge_oldest(&mut self) {
         let are_adjacent = |pair: &[IssuedRange]| pair[0].last.0 + 1 == pair[1].first.0;
         if let Some(index) = self.issued.windows(2).position(are_adjacent) {

@@ -4,7 +4,7 @@
 //! A match scores 2, and a mismatch or gap costs 1. Ties prefer the diagonal step, and then the
 //! step to the left.
 //!
-//! The results match the original SAND genome assembly tools, except for [`Method::Parts`]. With
+//! The results match the original SAND genome assembly tools, except for local alignment. With
 //! that method, SAND wraps from the end of one matrix row to the start of the next, and so joins
 //! regions that are not adjacent. Muster does not wrap.
 
@@ -17,9 +17,9 @@ pub use vector::Aligner;
 /// The kind of alignment to search for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Method {
-    /// Local alignment (Smith-Waterman).
+    /// Local alignment (Smith-Waterman): the best matching parts, anywhere in the reads.
     Parts,
-    /// Overlap alignment: a suffix of one read against a prefix of the other.
+    /// Overlap alignment of the reads' ends: a suffix of one read against a prefix of the other.
     Ends {
         /// The minimum overlap in bases.
         min: usize,

@@ -52,7 +52,7 @@ pub struct StandbyCounts {
     pub recovered_disks: u64,
     /// Mirrors that resumed after the loss of a link.
     pub resumed: u64,
-    /// Primaries that stepped down after learning of a successor.
+    /// Primaries that were fenced: they stepped down after learning of a successor.
     pub fenced: u64,
     /// 1 if the test destroyed the only complete copy of the journal.
     pub unrecoverable: u64,

@@ -50,8 +50,9 @@ impl Worker {
         self.report(id, AttemptEnd::Lost(Loss::Evicted));
     }
 
-    /// Reports the result of a vacated attempt. Without a new checkpoint the attempt is lost,
-    /// because its exit status and files may come from an interrupted program.
+    /// Reports the result of a vacated attempt. A success or an exceeded time limit is reported as
+    /// usual. Any other failure may be due to the stop itself, so it is reported as `Cancelled` if
+    /// there is a new checkpoint to continue from, and otherwise as a lost attempt.
     pub(crate) fn report_vacated(&mut self, id: AttemptId, mut run_result: Arc<RunResult>) {
         if run_result.result.is_ok() || run_result.result == Err(Failure::TimeLimit) {
             self.report_run(id, run_result);
@@ -87,7 +88,7 @@ impl Worker {
         // There is no early stop in three cases:
         // - The attempt would run for less than its grace time, so it would be stopped over and
         //   over.
-        // - The task is a batch job, which has nothing to save and may still finish.
+        // - The task was submitted with `sbatch`. It has nothing to save and may still finish.
         // - The grace time is at most `LEAVING_GRACE_MAX`, which an exiting worker allows anyway.
         let grace = template.grace_time();
         let time_left = self

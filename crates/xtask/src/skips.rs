@@ -42,8 +42,8 @@ pub struct SkipReport {
 }
 
 impl SkipLog {
-    /// Parses a log. A case that needs a particular user does not count as skipped if the log shows
-    /// that it also ran.
+    /// Parses a log. A test may run twice, as an unprivileged user and as root. A case that needs
+    /// one of these users counts as skipped only if it ran neither time.
     pub fn parse(text: &str) -> Result<Self> {
         let mut log = Self::default();
         let (mut wrong_user, mut ran) = (BTreeMap::new(), BTreeSet::new());

@@ -1,4 +1,4 @@
-//! Finds the master for a queue that connects to a master in another process.
+//! Finds an already running master for a client library's task queue, by project name or address.
 
 use std::net::SocketAddr;
 use std::path::{self, Path, PathBuf};

@@ -2,6 +2,7 @@
 //! their tasks again.
 //!
 //! The results are in the directories of the run's workers until a later command cleans them up.
+//! The resuming run recognises the killed run by its job log, the file that lists finished tasks.
 
 use std::collections::{BTreeSet, HashMap};
 use std::ffi::OsStr;
@@ -36,8 +37,7 @@ pub struct UndeliveredResults {
     _locks: Vec<DirLock>,
 }
 
-/// Two lists: the recovered results with their task numbers, and the result files as digest and
-/// path.
+/// The recovered results as `(task number, result)`, and their files as `(digest, path)`.
 type MatchedResults = (Vec<(u64, RunResult)>, Vec<(Digest, PathBuf)>);
 
 /// Stores the path of the run's job log in its scratch directory. `UndeliveredResults::find` needs
@@ -105,8 +105,8 @@ impl UndeliveredResults {
                 .filter_map(|number| ensemble.position_of(*number))
             {
                 let command = ensemble.command_of(position);
-                // Results are matched by command line, so skip tasks whose file arguments were
-                // renamed. For example, `wc /a/x` and `wc /b/x` both run as `wc x`.
+                // Results are matched by command line, which is ambiguous if file arguments were
+                // renamed for the sandbox: `wc /a/x` and `wc /b/x` both run as `wc x`. Skip these.
                 if command == ensemble.given_command_of(position)
                     && let Ok(argv) = Argv::new(&command)
                 {

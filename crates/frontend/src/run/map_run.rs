@@ -1,5 +1,7 @@
-//! Writes the run record of a Python `muster.map` call while the library's queue submits its tasks
-//! and receives their results.
+//! Records a Python `muster.map` call as a run, so that it can be listed and resumed. The record
+//! grows as the library submits the map's tasks and receives their results.
+//!
+//! Each task has a *number*, which counts within the map, and an *id*, which the master assigns.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
@@ -37,7 +39,8 @@ pub struct MapRun {
     pub start: RunStart,
     ensemble: Arc<Ensemble>,
     output_dir: PlaceholderText,
-    /// The unfinished tasks of earlier runs that this map reuses, by number in the map.
+    /// The unfinished tasks of earlier runs that this map adopts instead of submitting them again,
+    /// by number in the map.
     adopted: HashMap<u64, AdoptedTask>,
     writers: Mutex<Writers>,
     /// The process that created the record. A forked child must not finish it.
@@ -47,8 +50,8 @@ pub struct MapRun {
 struct Writers {
     record: RecordWriter,
     outcome_recorder: EndRecorder,
-    /// Writes the local index that maps the master's task ids to runs. Set only for a shared
-    /// master.
+    /// Writes the local index that maps the master's task ids to runs. Set only if the master is
+    /// shared with other programs.
     index: Option<SubmitRecorder>,
     /// The ids of the map's tasks, which `muster wait here` selects. For example, `(3, (50, 52))`
     /// means that tasks 3 to 5 of the map have the ids 50 to 52.
@@ -99,7 +102,7 @@ impl MapRun {
             .iter()
             .map(|adopted_task| (adopted_task.number, adopted_task.task))
             .chain(plan.adoption.finished_tasks);
-        let selection = reused_tasks
+        let task_ranges = reused_tasks
             .map(|(number, task)| (number, (task, task)))
             .collect();
         Ok(MapRun {
@@ -115,7 +118,7 @@ impl MapRun {
                 record,
                 outcome_recorder,
                 index: None,
-                task_ranges: selection,
+                task_ranges,
                 succeeded_count: 0,
             }),
             pid: std::process::id(),
@@ -156,7 +159,7 @@ impl MapRun {
     ) -> Result<(), CommandError> {
         let Writers {
             index: Some(index),
-            task_ranges: selection,
+            task_ranges,
             ..
         } = &mut *self.lock()
         else {
@@ -169,13 +172,13 @@ impl MapRun {
         // Merge consecutive `(id, number)` pairs: `(50, 3)` and `(51, 4)` become `(3, (50, 51))`.
         let consecutive = tasks
             .chunk_by(|previous, next| (previous.0.0 + 1, previous.1 + 1) == (next.0.0, next.1));
-        selection
+        task_ranges
             .extend(consecutive.map(|tasks| (tasks[0].1, (tasks[0].0, tasks[tasks.len() - 1].0))));
-        if selection.is_empty() {
+        if task_ranges.is_empty() {
             return Ok(());
         }
         let mut last = LastSubmit::of(&self.start, &self.start.master);
-        last.select(selection);
+        last.select(task_ranges);
         last.write(client)
     }
 
@@ -244,8 +247,8 @@ impl MapRun {
         if !left_at_master.is_empty() {
             SubmittedTasks::read(client.master_id())?.note_unplaced(left_at_master);
         }
-        // Move `self` to the blocking thread, because dropping the last reference scans the
-        // directory.
+        // Move `self` to the blocking thread, because it may be the last reference, and `drop`
+        // scans the run's directory for changed files.
         for warning in
             join_blocking(spawn_blocking(move || self.lock().outcome_recorder.write())).await
         {

@@ -1,10 +1,10 @@
 //! Frees space on the master's disk, so that Muster's own files never fill it permanently
 //! (guarantee X11).
 //!
-//! Most of the master's files are the only copies, and must be kept. When space is low,
-//! unreferenced files are deleted after a much shorter grace period. When a write fails, the master
-//! also deletes cached outputs and uploads from broken connections, and downloads results one at a
-//! time.
+//! Most of the master's files are the only copies, and must be kept. A file that is no longer
+//! needed is deleted after a grace period, which is much shorter when space is low. When a write
+//! fails, the master also deletes the uploads of broken connections and its cache of outputs, and
+//! downloads results one at a time.
 
 use muster_proto::limits::UNNEEDED_GRACE;
 use muster_proto::space::DiskSpace;

@@ -241,8 +241,8 @@ fn full_disk_note(arrivals: &Arrivals) -> Option<NoteKind> {
         .then_some(NoteKind::MasterDiskFull)
 }
 
-/// Returns notes that list the tasks whose files may be corrupt because two attempts overlapped.
-/// The list is split so that each note fits on a line.
+/// Returns notes that list the tasks whose files may be corrupt because two attempts ran at the
+/// same time. The list is split so that each note fits on a line.
 fn overlap_notes(state: &DurableState) -> Vec<NoteKind> {
     let tasks = Vec::from_iter(state.overlapped.iter().copied());
     tasks

@@ -3,7 +3,8 @@
 //!
 //! `submit(user, 1, template(0), 3)` sends request number 1, with three tasks that allow no
 //! retries. `take_gated_frames` pairs each frame with the journal position (LSN) that must be on
-//! disk before the frame is sent.
+//! disk before the frame is sent. `watch` and `cancel` take inclusive ranges of task ids, and
+//! `deliver` is the user's acknowledgement of outcomes.
 
 use muster_proto::limits::UNNEEDED_GRACE;
 use muster_proto::limits::{EXPLAINED_MAX, OUTCOMES_OUT_MAX};
@@ -171,6 +172,7 @@ fn undelivered_outcomes_are_sent_again_after_a_restart() {
         );
     }
     let user = harness.add_user();
+    // Only task 2 counts: task 1 was already delivered, and task 99 does not exist.
     harness.deliver(user, &[2, 1, 99]);
     harness = harness.restart();
     assert_eq!(harness.counts().undelivered, 0);
@@ -218,14 +220,15 @@ fn cancel_covers_waiting_leased_and_downloading_tasks() {
     let worker = harness.add_worker("w1", 2);
     let attempts = harness.take_assigned(worker);
     assert_eq!(attempts.len(), 2, "the third task waits for a slot");
+    // The first task frees its slot, but the master has yet to download its output, file 1.
     harness.finish(worker, attempts[0], &[1]);
     let downloading = attempts[0];
-    let third = harness.take_assigned(worker);
+    let newly_assigned = harness.take_assigned(worker);
     let user = harness.add_user();
     harness.cancel(user, &[(1, 3)]);
     let mut cancelled_attempts = cancelled(&harness.take_frames(worker));
     cancelled_attempts.sort_unstable();
-    let mut held = [vec![downloading, attempts[1]], third].concat();
+    let mut held = [vec![downloading, attempts[1]], newly_assigned].concat();
     held.sort_unstable();
     assert_eq!(
         cancelled_attempts, held,
@@ -255,6 +258,7 @@ fn overlapping_and_reversed_ranges_name_each_task_once() {
     let mut harness = Harness::new();
     harness.submit_tasks(template(0), 6);
     let user = harness.add_user();
+    // A reversed range is empty, so this watches tasks 1 to 6 and cancels tasks 2 to 5.
     harness.watch(user, &[(3, 6), (1, 4), (6, 2), (5, 5)]);
     harness.cancel(user, &[(2, 4), (3, 5), (6, 1)]);
     let frames = harness.take_frames(user);

@@ -74,7 +74,7 @@ pub fn status(args: &StatusArgs) -> Result<ExitCode, CommandError> {
             is_verbose: args.verbose,
             has_invited_people: !args.json && has_invited_people(&master, client),
         };
-        // The clock counts microseconds, and `live.add` takes milliseconds.
+        // The clock counts microseconds, and `live` takes milliseconds.
         let clock = Clock::start();
         loop {
             live.set_overview_and_status(
@@ -82,8 +82,8 @@ pub fn status(args: &StatusArgs) -> Result<ExitCode, CommandError> {
                 with_own_tunnels(client.status().await?),
             );
             if !has_stalled_disk(&live.status) {
-                // Give up on the reasons if the disk stalls meanwhile, because the request may
-                // hang.
+                // Ask why tasks wait or have failed. These requests may hang on a stalled disk, so
+                // give up if the master's disk stalls meanwhile.
                 tokio::select! {
                     added = add_reasons(client, &mut live) => added?,
                     stalled = wait_for_stall(client) => live.set_overview_and_status(clock.now().0 / 1_000, stalled?),
@@ -143,8 +143,8 @@ async fn add_reasons(client: &Client, live: &mut LiveProject) -> Result<(), Comm
     live.superseded_failures = 0;
     live.failures = match live.status.failed {
         0 => Vec::new(),
-        // Prefer the groups that this command computes, because the master's own groups include
-        // tasks that were already retried.
+        // Group similar failures here. The master can group them too, but that is only a fallback,
+        // because its groups include tasks that were already retried.
         failed => match group_unretried(client, &mut live.superseded_failures).await? {
             groups if groups.is_empty() && failed == phases.failed => {
                 client.failures().await?.unwrap_or_default()
@@ -158,9 +158,8 @@ async fn add_reasons(client: &Client, live: &mut LiveProject) -> Result<(), Comm
 /// Groups similar failed tasks, leaving out the tasks that `muster retry` has resubmitted. Returns
 /// each group's size and first task, largest group first.
 ///
-/// A failed task is superseded if retrying it could overwrite the results of a later run. The
-/// number of such tasks is added to `superseded_count`. Reads at most [`FAILURE_PAGES_MAX`] pages
-/// of tasks.
+/// Also adds to `superseded_count` the failed tasks whose retry could overwrite the results of a
+/// later run. Reads at most [`FAILURE_PAGES_MAX`] pages of tasks.
 async fn group_unretried(
     client: &Client,
     superseded_count: &mut u64,
@@ -217,6 +216,7 @@ fn has_invited_people(master: &MasterAddressArgs, client: &Client) -> bool {
         keys: master.keys.clone(),
     };
     let members = || Authority::open(&keys.dir().ok()?).ok()??.members().ok();
+    // An invited person has the marker `PEOPLE` in place of a site name.
     client.user().site == PEOPLE
         || members().is_some_and(|all| all.iter().any(|member| member.peer.site == PEOPLE))
 }

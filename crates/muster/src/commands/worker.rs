@@ -304,6 +304,8 @@ impl WorkerArgs {
                     .protection(&options, self.identity.as_deref())
             })
             .transpose()?;
+        // If this host was invited without the worker role, a worker for a parent on this host uses
+        // the keys of the host's own certificate authority instead.
         if let (Some(address), None) = (parent.given_addresses().first(), &self.identity)
             && let Some(keys) = joined::keys_for_local_worker(&options.keys_dir, *address)
         {
@@ -344,6 +346,7 @@ impl WorkerArgs {
                 }
             }
         };
+        // `exit_after` ends the worker once the second closure has stayed false for the timeout.
         if let Some(timeout) = self.idle_timeout {
             let (stay_while_connected, parent_state) =
                 (self.stay_while_connected, Arc::clone(&parent_state));

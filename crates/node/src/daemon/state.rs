@@ -228,8 +228,8 @@ pub(super) fn random_number() -> u64 {
     RandomState::new().hash_one(std::process::id())
 }
 
-/// Returns a fingerprint of the journal directory, based on its inode and creation time. Copying
-/// the directory changes the fingerprint; renaming it does not.
+/// Returns a number that identifies the journal directory's location on disk, based on its inode
+/// and creation time. Copying the directory changes the number; renaming it does not.
 pub(super) fn journal_location(dir: &Path) -> Result<u64, DaemonError> {
     let path = dir.join(JOURNAL_DIR);
     let metadata = fs::metadata(&path).map_err(|source| DaemonError::State { path, source })?;

@@ -71,6 +71,7 @@ fn pack(
     }
     fs::create_dir_all(store.root().join(DOWNLOADS))?;
     let download_dir = tempfile::tempdir_in(store.root().join(DOWNLOADS))?;
+    // Some backends download the whole directory in bulk, which is faster. The others do nothing.
     backend.download(dir, download_dir.path(), abort)?;
     let file = tempfile::tempfile_in(store.root())?;
     let mut archive = tar::Builder::new(file);
@@ -115,6 +116,6 @@ fn pack(
 
 /// The store's subdirectory for downloaded files that are not packed yet.
 const DOWNLOADS: &str = "downloads";
-/// The fixed modification time of all entries, 2000-01-01. It is not 0 because zip rejects times
-/// before 1980.
+/// The fixed modification time of all entries, 2000-01-01. It is not 0, because the unpacked files
+/// could then not be put in a zip archive, which rejects times before 1980.
 const MODIFIED_S: u64 = 946_684_800;

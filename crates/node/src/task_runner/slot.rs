@@ -41,7 +41,8 @@ pub(super) struct SlotTask {
     pub(super) requests: mpsc::Receiver<ToSupervisor>,
     pub(super) finished_runs: mpsc::Sender<RunId>,
     pub(super) event_sender: mpsc::Sender<RunnerEvent>,
-    /// Whether a signal that kills a run may have been sent to the worker's whole batch job.
+    /// Whether the worker and its runs may receive the same signal, as when a batch system signals
+    /// all processes of a job.
     pub(super) shares_signals: bool,
     pub(super) overlay: OverlayRule,
     pub(super) threads: ThreadPool,
@@ -55,7 +56,7 @@ struct SupervisorConnection {
     /// Identifies the fork server, the process that forked this supervisor.
     fork_server_id: u32,
     confinement: Confinement,
-    /// Whether the supervisor has a user namespace only to mount an overlay.
+    /// Whether the supervisor has a user namespace only to mount inputs as an overlay file system.
     is_for_overlay: bool,
     /// A pending run that needs a supervisor with a different namespace.
     deferred_run: Option<ToSupervisor>,
@@ -68,8 +69,8 @@ struct SupervisorConnection {
     shared: Arc<SharedSpec>,
     /// Runs that the supervisor was given and has not reported as finished.
     runs: VecDeque<AssignedRun>,
-    /// Whether storing a run's small outputs has failed. They arrive just before the run's
-    /// `Finished` message, which is then turned into `DiskFull`.
+    /// Whether storing a run's small outputs has failed. The run's `Finished` message, which comes
+    /// next, then gets the exit reason `DiskFull`.
     has_lost_outputs: bool,
 }
 
@@ -82,8 +83,8 @@ struct AssignedRun {
 struct RunnerGone;
 
 impl SlotTask {
-    /// Serves the slot until the task runner is dropped. Every run is reported as ended, whatever happens to its
-    /// supervisor.
+    /// Serves the slot until the task runner is dropped. Every run is reported as ended, whatever
+    /// happens to its supervisor.
     pub(super) async fn serve(mut self) {
         let mut supervisor: Option<SupervisorConnection> = None;
         loop {
@@ -213,8 +214,8 @@ impl SlotTask {
             }
             request = self.requests.recv() => {
                 let Some(request) = request else { return Ok(Err(RunnerGone)) };
-                let is_unsuited = connection.runs.is_empty() && self.needs_new_supervisor(connection, &request);
-                if is_unsuited {
+                let must_replace = connection.runs.is_empty() && self.needs_new_supervisor(connection, &request);
+                if must_replace {
                     connection.deferred_run = Some(request);
                     return Ok(Ok(()));
                 }
@@ -280,7 +281,8 @@ impl SlotTask {
         Ok(Ok(()))
     }
 
-    /// Reports the runs of a dead supervisor as lost. Any of them may have started, or ended without a report.
+    /// Reports the runs of a dead supervisor as lost. Any of them may have started, or ended
+    /// without a report.
     async fn report_lost(
         &mut self,
         runs: VecDeque<AssignedRun>,
@@ -383,8 +385,9 @@ fn report_delay(end: Option<&AttemptEnd>) -> Option<Duration> {
         {
             Duration::from_secs(1)
         } else {
-            // Some programs catch the signal and exit with their own status. The worker usually
-            // receives the signal before its tasks, so a short wait suffices.
+            // Even this failure may be due to a shutdown signal, which some programs catch before
+            // exiting with their own status. The worker usually receives the signal before its
+            // tasks do, so a short wait suffices.
             Duration::from_millis(20)
         },
     )

@@ -52,8 +52,8 @@ async fn repeatedly_interrupted_transfer_resends_little_data() {
 async fn a_receiver_that_dies_in_the_last_percent_resumes_there() {
     let (world, contents) = (World::new(), pattern(2, FILE_BYTES as usize));
     let mut relay = Relay::start(&world, &contents).await;
-    let (first, _control) = start_receiver(&world, "first", relay.digest).await;
-    let link = connect(&world, &first).await;
+    let (original, _control) = start_receiver(&world, "first", relay.digest).await;
+    let link = connect(&world, &original).await;
     // Because of the hashes, `FILE_BYTES` on the wire carry only about 99.6 % of the file.
     let _open_reply = relay.serve_until(&link, FILE_BYTES).await;
     let store = world.dir.path().join("master-first");
@@ -70,8 +70,8 @@ async fn a_receiver_that_dies_in_the_last_percent_resumes_there() {
         .arg(store.with_file_name("master-second"));
     assert!(copy.status().unwrap().success());
     relay.sent_bytes = 0;
-    let (mut second, _control) = start_receiver(&world, "second", relay.digest).await;
-    relay.serve_rest(&world, &mut second).await;
+    let (mut restarted, _control) = start_receiver(&world, "second", relay.digest).await;
+    relay.serve_rest(&world, &mut restarted).await;
 
     // The last percent, plus a margin of 1 MiB.
     let bytes_max = WIRE_BYTES / 100 + (1 << 20);
@@ -130,6 +130,7 @@ impl Relay {
         loop {
             let (mut reply, mut request) = link.accept().await.expect("a stream");
             let request = read_request(&mut request).await.expect("a request");
+            // Decline requests to switch to TCP, so that all data passes through this relay.
             if matches!(request, BulkRequest::OverTcp) {
                 continue;
             }

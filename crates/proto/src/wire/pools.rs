@@ -1,5 +1,4 @@
-//! Status reports about pools, which foremen send to their parents. A pool starts workers as batch
-//! jobs or over ssh.
+//! Status reports about pools. A pool starts workers as batch jobs or over ssh.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,8 +11,8 @@ use crate::tagged_fields;
 
 /// The state of the pools that the sender knows. Replaces the sender's previous report.
 ///
-/// Two processes send this frame. The process that submits a pool's batch jobs sends their times,
-/// but no worker counts. A foreman sends its parents a report on all pools at its site.
+/// Two processes send this frame. The process that submits a pool's batch jobs reports on the jobs,
+/// but not on workers. A foreman sends its parents a report on all pools at its site.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Pools {
     /// One summary for each pool; at most [`POOLS_MAX`].
@@ -30,7 +29,7 @@ pub struct Pools {
     pub retiring: Vec<String>,
     /// The size that each running pool may reach; at most [`POOLS_MAX`].
     pub limits: Vec<super::PoolLimit>,
-    /// The total batch job usage so far, by pool id; at most [`POOLS_MAX`].
+    /// The batch job time paid for so far, used or idle, by pool id; at most [`POOLS_MAX`].
     pub paid: Vec<(String, crate::usage::Usage)>,
     /// The pools whose jobs have been pending for a while; at most [`POOLS_MAX`].
     pub pending: Vec<PendingJobs>,
@@ -155,7 +154,7 @@ pub struct PoolTime {
     pub used_s: u64,
     /// Time in which a job had a worker but no tasks.
     pub idle_s: u64,
-    /// Time in which a job was running but had no worker.
+    /// Time lost because a job was running but had no worker.
     pub lost_s: u64,
 }
 

@@ -59,8 +59,8 @@ impl InPlaceChecker {
                     if let (Some(latest), OutcomeKind::Ran { attempt_no, ran }) =
                         (self.0.remove(&key), outcome.kind)
                         && attempt_no < latest
-// Exempt cancelled tasks, whose outcome only carries the last checkpoint.
-&& ran.result != Err(muster_proto::outcome::Failure::Cancelled)
+                        // Exempt cancelled tasks, whose outcome only carries the last checkpoint.
+                        && ran.result != Err(muster_proto::outcome::Failure::Cancelled)
                     {
                         findings.add(
                             "in_place",

@@ -14,11 +14,11 @@ pub(super) struct Record {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RecordKind {
-    /// A master has started. The epoch is a counter that increases with each start.
+    /// A starting master has opened the journal. The epoch increases with each start.
     Opened(Epoch),
-    /// References the file with this number, like a real record of a submit or a task result.
+    /// Names a file, by number, that must now be kept. Models a submit or a task result.
     Names(u8),
-    /// Releases the file with this number, like a real record of an output's delivery to the user.
+    /// Releases a file, which may now be deleted. Models an output's delivery to the user.
     Releases(u8),
 }
 

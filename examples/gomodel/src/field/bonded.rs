@@ -1,5 +1,6 @@
 //! The bonded terms of the force field: bonds, angles and dihedrals between consecutive beads
-//! (residues). Each term has its minimum at the native structure.
+//! (one bead per amino acid). Each term is at rest, that is, has its lowest energy, in the
+//! protein's native (folded) structure.
 
 use crate::vector::{Vec3, add, cross, dot, norm, scale, sub};
 
@@ -74,8 +75,8 @@ impl Angle {
     }
 }
 
-/// The dihedral (torsion) angle of four consecutive beads, starting at `first`. Its energy is `K1
-/// (1 - cos d) + K3 (1 - cos 3d)`, where `d` is the deviation from the native angle.
+/// The dihedral (torsion) angle of four consecutive beads, starting at `first`. Its energy is
+/// `K1 (1 - cos d) + K3 (1 - cos 3d)`, where `d` is the deviation from the native angle.
 pub struct Dihedral {
     first: usize,
     cosine: f64,

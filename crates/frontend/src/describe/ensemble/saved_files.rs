@@ -38,8 +38,9 @@ impl Ensemble {
     /// If the inputs include one saved file of an unsuccessful task, adds that task's other saved
     /// files too.
     ///
-    /// If one of the other files has changed or is missing, the set is unusable. The saved file is
-    /// then removed from the inputs, unless an option such as `--input` names it.
+    /// If one of the other files has changed or is missing, the set is unusable. Nothing is added
+    /// then, and the saved file among the inputs is removed, unless an option such as `--input`
+    /// names it.
     pub(super) fn complete_saved_files(
         &self,
         sandbox_files: &mut SandboxFiles,
@@ -106,9 +107,9 @@ fn is_intact(input_files: &mut InputFiles, path: &Path, digest: u64) -> bool {
         .is_ok_and(|(file, _)| truncate_digest(file.digest) == digest)
 }
 
-/// Returns the sandbox name and local path of each saved file, given that `path` is called `name`
-/// in the sandbox.
-/// Directories, which have the digest 0, are skipped.
+/// Returns the sandbox name and local path of each saved file, skipping directories. The names
+/// follow from one known pair: if `path` is `/run/a/x` and its `name` is `a/x`, then `/run/y` gets
+/// the name `y`.
 fn sandbox_names_of<'a>(
     saved: &'a Delivery,
     name: &RelPath,
