@@ -41,6 +41,7 @@ fn backup_preserves_open_tasks_results_and_history() {
             .contains("3 submitted, the last is 3; 1 open, 2 ended, 1 with undelivered results"),
         "{restore_output}"
     );
+    // Start the master with the command that `restore` has printed.
     let master = owner.start(
         "restored",
         restore_output
@@ -60,6 +61,7 @@ fn backup_preserves_open_tasks_results_and_history() {
     );
     assert_eq!(owner.output("wait 3"), "of the open task\n");
     assert!(owner.output("status --tasks 1").contains("done"));
+    // MU0319 says that the master has lost the task.
     assert!(owner.run("wait 4").ended_with(1).stderr.contains("MU0319"));
 }
 
@@ -115,6 +117,7 @@ fn damaged_backup_is_rejected_and_nothing_is_overwritten() {
     // A backup may replace an earlier backup, as above, but no other file.
     owner.run("master backup input").ended_with(1);
     assert_eq!(fs::metadata(owner.home.join("input")).unwrap().len(), 4_000);
+    // A restore refuses an existing state directory, and a backup of another project.
     assert!(
         owner
             .run("master restore file")

@@ -1,4 +1,6 @@
 //! Tests the parsing of batch system output, and the generated job script.
+//!
+//! The test pool has the name `p` and the id `0a`, so its job number 4 is named `muster-p-0a-4`.
 
 use std::collections::BTreeMap;
 
@@ -165,6 +167,7 @@ fn custom_command_jobs_are_matched_by_name_or_id() {
     };
     assert!(ids("7 me thesis\n").is_empty());
     assert_eq!(ids("7 me thesis\n8 me muster-p-0a-1\n"), ["muster-p-0a-1"]);
+    // The cancel command quotes the id for the shell, and leaves an unknown placeholder as it is.
     stale_job.id = Some("$(reboot)".to_owned());
     let cancel = system.cancel(
         &definition(system.clone()),
@@ -192,6 +195,7 @@ fn job_script_execs_the_worker_or_forwards_signals() {
     let exec = "exec '/my home/muster' worker head:9124 --site=campus --name=muster-p-0a-1 --identity=/d/identity \
                 --idle-timeout=300s --result-timeout=1h --hide=/keys --requested=2,0,0 --time-limit=7200s\n";
     assert!(script.ends_with(exec), "{script}");
+    // With an epilog, the shell must outlive the worker, so it forwards signals instead.
     definition.epilog = Some("echo bye".to_owned());
     let script = job_script(&definition, &job, &files);
     for line in ["7200s &", "trap 'kill -USR2 ", "echo bye\nexit"] {

@@ -7,7 +7,8 @@
 //! the scheduler's overhead dominates.
 //!
 //! Systems that are not installed are skipped with a message. All servers listen on loopback, and
-//! are stopped by PID. `--files` benchmarks file transfers instead; see `files`.
+//! are stopped by PID. `--files` benchmarks file transfers instead; see `files`. `--python` runs
+//! the Python benchmark.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -3,9 +3,9 @@
 //! [`DurableState::apply`] is the only way to change it. It depends on nothing but the state and
 //! the event, so the state after a crash equals the state before it.
 //!
-//! A task is *open* until it has an outcome, and *accounted* afterwards. A *template* holds the
-//! settings that many tasks share, and is kept while tasks or client sessions refer to it. A *site
-//! output* is a file that stays at the site that produced it.
+//! A task is *open* until it has an outcome, and *accounted* afterwards. The outcome is kept until
+//! it is *delivered* to the user. Input files and *templates* (the settings that many tasks share)
+//! are reference-counted, and are released when nothing refers to them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -61,13 +61,14 @@ pub struct DurableState {
     pub templates: BTreeMap<TemplateId, SharedTemplate>,
     /// The last submit of each recent session, so that a resent submit is not applied twice.
     pub sessions: BTreeMap<u64, Session>,
-    /// The disconnected sessions, which no longer keep their templates.
+    /// The disconnected sessions, which no longer hold a reference to a template.
     pub(crate) ended_sessions: BTreeSet<u64>,
     /// The workers and foremen that may hold leases.
     pub lessees: BTreeSet<Peer>,
     /// The waiting tasks that each site may start while the master is unreachable.
     pub(crate) reserves: super::reserves::ReserveTable,
-    /// Outputs that stay at their site.
+    /// Files that stay at a site instead of being sent to the master. These are task outputs, and
+    /// also files that a site has read from its data directories.
     pub site_outputs: BTreeMap<Digest, SiteOutput>,
     /// Redundant copies of site outputs. Their holder is told to delete them when it connects.
     pub surplus_copies: BTreeSet<(Peer, Digest)>,
@@ -86,10 +87,10 @@ pub struct DurableState {
     pub(crate) outdated: BTreeMap<TaskId, AttemptNo>,
     /// Pairs `(A, B)`, where B depends on the open task A and has already been leased to A's site.
     pub(crate) successors: BTreeSet<(TaskId, TaskId)>,
-    /// The paths of the site outputs that sites have read from their data directories.
+    /// For each of the `site_outputs` that came from a data directory, its path there.
     pub(crate) data_paths: BTreeMap<Digest, RelPath>,
-    /// The site that read a file in `data_paths`. Only present if foremen are nested, and that site
-    /// is below the foreman that holds the file.
+    /// The site that a path in `data_paths` belongs to. Only recorded if it differs from the site
+    /// of the file's holder, which can happen with nested foremen.
     pub(crate) data_sites: BTreeMap<Digest, String>,
     /// The paths in site storage that open tasks will write to.
     pub(crate) destinations: OpenDestinations,
@@ -147,8 +148,8 @@ pub struct SharedTemplate {
 /// An output that stays at its site. This is part of the journal format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SiteOutput {
-    /// The foreman that keeps the file. For a file at the master, this is the master or the worker
-    /// that produced the file.
+    /// The foreman that keeps the file. If the master keeps the file itself, this is the master or
+    /// the worker that produced the file.
     pub holder: Peer,
     /// The file size.
     pub bytes: u64,
@@ -591,8 +592,8 @@ impl DurableState {
             if let Some(retryable) = retryable {
                 self.keep_failed(outcome.task, retryable);
             }
-            // Deliver a batch job's outcome here, because no user waits for it and a crash could
-            // lose a separate delivery record.
+            // No user collects the outcome of an `sbatch` job. Mark it as delivered in this same
+            // event, because a crash could lose a separate delivery record.
             if is_batch_job {
                 self.deliver(outcome.task);
             }

@@ -1,5 +1,5 @@
 //! Tests for idempotency keys: resubmitting a key returns the same task and result, even across
-//! restarts (guarantee U3). Also tests submits with several groups of tasks.
+//! restarts (guarantee U3, hence the prefix `u3_`). Also tests submits with several task groups.
 //!
 //! `submit` returns the number of the key's task. The same number as before means that the task was
 //! reused, and a new number means that a new task was created.
@@ -25,6 +25,7 @@ fn u3_a_key_outlasts_delivery_and_restarts_until_it_is_released() {
     let user = harness.add_user();
 
     assert_eq!(submit(&mut harness, user, key(1), TaskBody::default()), 1);
+    // Resubmitting the key offers the result for delivery again, with its output file.
     assert_eq!(harness.counts().undelivered, 1);
     assert!(harness.master.state().is_referenced(digest(7)));
 
@@ -46,6 +47,7 @@ fn u3_keys_are_per_user_and_expire_after_the_user_disconnects() {
     let (mut harness, user) = master_with_delivered_task();
     let other = harness.connect(&peer(Role::Submitter, "carol"));
     assert_eq!(submit(&mut harness, other, key(1), TaskBody::default()), 2);
+    // Carol tries to release the first user's key, which has no effect.
     harness.receive(
         other,
         ReleaseKeys {
@@ -107,6 +109,7 @@ fn u3_inputs_are_compared_by_content_regardless_of_source() {
     assert_eq!(tasks, [2, 2, 3, 4]);
     let counts = harness.counts();
     assert_eq!((counts.waiting + counts.leased, counts.undelivered), (1, 0));
+    // The restart checks that replaying the journal gives the same state.
     harness.restart();
 }
 

@@ -285,8 +285,8 @@ async fn check_proxy(proxy: &Proxy, address: SocketAddr, steps: &mut Steps) {
     }
 }
 
-/// Compares a joined host's clock with the certificate authority's, which reports its time when it
-/// issues a certificate.
+/// Compares this host's clock with the time that the certificate authority reports when it issues a
+/// certificate. Does nothing unless the host has joined the federation by invitation.
 async fn check_clock(keys: &Path, address: SocketAddr, steps: &mut Steps) {
     let Ok(Some(joined)) = JoinedHost::open(keys) else {
         return;
@@ -415,7 +415,7 @@ async fn measure(link: &Link, steps: &mut Steps) {
     let (sent, lost) = (statistics.sent_packets, statistics.lost_packets);
     let millis = statistics.rtt.as_secs_f64() * 1e3;
     steps.add("round trip", true, format!("{millis:.1} ms"));
-    // QUIC retransmits lost packets, but becomes slow well above 10% loss.
+    // QUIC retransmits lost packets, so a link with up to 10% loss is still usable.
     let is_usable = lost * 10 <= sent;
     steps.add("loss", is_usable, format!("{lost} of {sent} packets"));
     steps.add(

@@ -77,7 +77,8 @@ enum Column {
 struct RowTotals {
     /// What the tasks consumed.
     used: Usage,
-    /// Time allocated to batch jobs, whether or not tasks used it.
+    /// The time that the site paid for: all time allocated to its workers' batch jobs,
+    /// whether or not tasks used it.
     paid: Usage,
 }
 
@@ -127,7 +128,7 @@ pub fn usage(args: &UsageArgs) -> Result<ExitCode, CommandError> {
         "paid GPU hours",
     ]
     .map(str::to_owned);
-    // Omit the GPU and batch job columns if they are all zero, so that scripts see the same format
+    // Omit the GPU and "paid" columns if they are all zero, so that scripts see the same format
     // as in earlier releases.
     let has_extras = totals
         .values()

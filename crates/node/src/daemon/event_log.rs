@@ -41,6 +41,7 @@ use summary::Summary;
 struct Line<'a> {
     #[serde(flatten)]
     event: &'a Event,
+    /// For a finished task: its files, predecessors and settings.
     #[serde(skip_serializing_if = "Option::is_none")]
     work: Option<&'a TaskWork>,
     lsn: u64,
@@ -95,8 +96,8 @@ pub(super) struct EventLog {
     /// Lines that could not be written yet.
     unwritten: Vec<u8>,
     /// The journal record that the last line belongs to.
-    logged: Lsn,
-    /// The finished tasks that already have a line for the journal record `logged`. If that record
+    last_record: Lsn,
+    /// The finished tasks that already have a line for `last_record`. If that record
     /// is replayed after a crash, these tasks are not logged twice.
     logged_tasks: BTreeSet<TaskId>,
     /// The last logged size of each pool, keyed by site and pool name.
@@ -120,7 +121,7 @@ impl EventLog {
             summary: Summary::default(),
             core_times: CoreTimes::default(),
             unwritten: Vec::new(),
-            logged: Lsn(0),
+            last_record: Lsn(0),
             logged_tasks: BTreeSet::new(),
             pool_sizes: BTreeMap::new(),
         };
@@ -138,7 +139,7 @@ impl EventLog {
     /// to record 5, this is record 4, because a record can cause several lines and a crash may have
     /// lost the remaining lines of record 5.
     pub(super) fn logged(&self) -> Lsn {
-        Lsn(self.logged.0.saturating_sub(1))
+        Lsn(self.last_record.0.saturating_sub(1))
     }
 
     /// Rebuilds the index and truncates an incomplete last line. Returns the time of the first
@@ -146,7 +147,7 @@ impl EventLog {
     fn rebuild_index(&mut self) -> io::Result<Option<u64>> {
         (self.bytes, self.index, self.summary) = (0, Index::default(), Summary::default());
         self.core_times = CoreTimes::default();
-        let mut first = None;
+        let mut first_line_ms = None;
         let mut reader = BufReader::new(File::open(&self.path)?);
         let mut line = Vec::new();
         while reader.read_until(b'\n', &mut line)? > 0 {
@@ -156,7 +157,7 @@ impl EventLog {
             let start = self.bytes;
             self.bytes += line.len() as u64;
             self.begin_record(Lsn(parsed.lsn));
-            first = first.or(parsed.at_ms());
+            first_line_ms = first_line_ms.or(parsed.at_ms());
             match (
                 parsed.event.as_str(),
                 parsed.task,
@@ -199,13 +200,13 @@ impl EventLog {
             line.clear();
         }
         self.file.set_len(self.bytes)?;
-        Ok(first)
+        Ok(first_line_ms)
     }
 
     /// Marks the following lines as belonging to the journal record `lsn`.
     fn begin_record(&mut self, lsn: Lsn) {
-        if self.logged != lsn {
-            self.logged = lsn;
+        if self.last_record != lsn {
+            self.last_record = lsn;
             self.logged_tasks.clear();
         }
     }
@@ -606,6 +607,7 @@ mod tests {
             is_replayed: false,
         };
         let mut log = EventLog::open(dir.path(), BYTES_MAX).expect("the log opens");
+        // Tasks 1 to 7 come from two submits. Task 8 gets its submit time from the retry below.
         for (lsn, first, count) in [(1, 1, 2), (2, 3, 5)] {
             let first = TaskId(first);
             let submitted = entry(
@@ -667,6 +669,7 @@ mod tests {
 
         // 400 tasks and one load sample.
         assert_eq!(read.lines().count(), 401);
+        // The older lines were dropped, so a reader at `early_position` has to start over.
         assert!(logged_task_ids(&log)[0] > 200);
         assert!(
             log.read_lines(early_position)

@@ -94,8 +94,8 @@ fn try_run(
             command.env_remove(name);
         }
     }
-    // Apply `environment` after removing the inherited credentials, because an EC2 pool keeps its
-    // own credentials there.
+    // Apply `environment` after removing the inherited credentials, because it may set the same
+    // variables: an EC2 pool passes its own credentials this way.
     command.args(args).envs(environment);
     let names = std::env::vars_os()
         .map(|(name, _)| name)

@@ -5,9 +5,13 @@
 //! For example, `child w cores=1` adds a worker, `task t1` queues a task, and `place` then prints
 //! `t1 -> w`.
 //!
-//! A child is a worker or foreman, and a shape is one worker's resources. Counted resources are
-//! named amounts, such as licences. A shape is written `cores=4[,memory=8][,gpus=1]`, and the suffix
-//! `*16` stands for 16 such workers. `t1..t9` is a range of tasks.
+//! In the table below:
+//!
+//! - `CHILD` is the name of a worker or foreman.
+//! - `SHAPE` is the resources of one worker or task, written `cores=4[,memory=8][,gpus=1]`. The
+//!   suffix `*16` stands for 16 such workers.
+//! - `TASKS` is one task, or a range such as `t1..t9`.
+//! - `licence:2` is a *counted resource*, with its name and number of units.
 //!
 //! | command | effect |
 //! |---|---|
@@ -21,21 +25,29 @@
 //! | `adopt TASK CHILD` | records that the child already runs the task |
 //! | `forget TASK` | removes the task and prints its child |
 //! | `started TASK...`, `lost TASK...`, `ran TASKS 100ms` | reports a start, a loss or a run time |
-//! | `done TASK`, `failed TASK`, `fault TASK` | reports a success, a failure or a host fault, which counts for the child's health |
-//! | `second lost TASK` | ends the speculative copy; the original continues |
-//! | `second first TASK` | ends the original; the speculative copy continues |
+//! | `done TASK`, `failed TASK`, `fault TASK` | reports a success, a failure or a host fault |
+//! | `second lost TASK` | ends the task's second (speculative) run; the first continues |
+//! | `second first TASK` | ends the task's first run; the second continues |
 //! | `after 10s` | advances the time |
 //! | `weight OWNER 3` | sets a master's fair-share weight |
-//! | `release` | ends quarantines |
+//! | `release` | ends the quarantines of failing children, if due, and prints those children |
 //! | `place [BUDGET]` | runs a scheduling pass and prints the new leases |
 //! | `stranded` | prints the queued tasks that no child can run |
 //! | `leases CHILD`, `held CHILD` | prints the child's leases, or their number |
 //! | `stragglers`, `deadline`, `counts`, `why TASK` | prints the scheduler's answer to that query |
 //!
-//! The options of `task` are `category=C`, `priority=P`, `algorithm=A`, `preferred=H,S`, `abort=150`,
-//! `in=a:10,b:20` (inputs and their sizes), `at_most=2`, `owner=2` (the master), `by=P` (the
-//! submitter), `twice` (allows a speculative copy), `share=250` (thousandths of a GPU), and the counted
-//! resources `needs=port:2` and `of_project=licence:1`.
+//! The options of `task` are `category=C`, `priority=P`, `algorithm=A`, and:
+//!
+//! | option | meaning |
+//! |---|---|
+//! | `preferred=H,S` | preferred hosts or sites |
+//! | `abort=150` | the threshold for aborting a slow run, in percent |
+//! | `in=a:10,b:20` | inputs and their sizes |
+//! | `at_most=2` | how many of the tasks may be leased at once |
+//! | `owner=2`, `by=P` | the tasks' master, and their submitter |
+//! | `twice` | allows a speculative second run |
+//! | `share=250` | thousandths of a GPU |
+//! | `needs=port:2`, `of_project=licence:1` | counted resources of the worker, and of the project |
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -36,7 +36,7 @@ pub struct Clients {
     pub is_closing: bool,
     /// The client that watches all settings.
     pub watcher: CatalogWatcher,
-    /// The longest call since this was last set to 0, in microseconds. Time before `healed_at` does not count.
+    /// The longest call since this field was last reset. Time before `healed_at` does not count.
     pub slowest_call_us: u64,
     /// The time at which all faults have ended.
     pub healed_at: u64,
@@ -52,6 +52,7 @@ struct Client {
     request: Option<RequestId>,
     /// When `request` times out.
     deadline: u64,
+    /// The index of the catalog host to ask next.
     host: usize,
     rng: Rng,
 }
@@ -152,9 +153,9 @@ impl Clients {
         }
         let index = client_id as usize;
         let client = &mut self.clients[index];
-        // A wake-up normally abandons the unanswered request and retries. Timers of earlier
-        // requests also cause wake-ups, so with distant hosts a request would be abandoned before
-        // its response could arrive. In that case, wait for the request's own deadline.
+        // A wake-up abandons the unanswered request and retries. Timers are never cancelled, so
+        // the wake-up may come early, from the timer of a previous request. Ignore early wake-ups
+        // if hosts are distant, because a response would not have had time to arrive.
         if world.geography.distance_us > 0
             && client.request.is_some()
             && world.now < client.deadline

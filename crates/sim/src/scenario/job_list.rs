@@ -3,7 +3,7 @@
 //! Format (SWF), Work Queue transaction logs, and WfFormat workflows.
 //!
 //! Each format's parser returns [`ParsedJobs`]. [`read`] resolves their dependencies and builds a
-//! [`JobList`] in row order. A job and its files are identified by their position in that list.
+//! [`JobList`] in row order. Jobs refer to each other by their position in that list.
 
 mod cells;
 mod columns;
@@ -41,7 +41,7 @@ pub struct ListedTask {
     /// The size of the output, if the list states it. 0 means no file.
     pub output_bytes: Option<u64>,
     /// Whether the list omits this job's run time. The run time is then drawn from the distribution
-    /// in the `[[work]]` table.
+    /// in the scenario's `[[work]]` table, which names the list.
     pub is_untimed: bool,
     /// The number of nodes on which the job ran, or 0 if the list does not state it.
     pub nodes: u32,

@@ -249,6 +249,7 @@ pub fn predict_seconds(
     };
     let local_link = link_toml(host.latency_us, host.bytes_per_s);
     let site_link = link_toml(link.round_trip.0 / 2, link.bytes_per_s);
+    // The `[[work]]` table is a placeholder, which `run_recorded` replaces with `work`.
     let toml = format!(
         "about = \"A distant site.\"\n\
          [disk]\nfsync = \"{}us\"\n\
@@ -269,6 +270,8 @@ mod tests {
 
     use super::*;
 
+    /// Relates to guarantee F8 in `docs/reference/guarantees.md`: a site continues chains of tasks
+    /// without waiting for its master.
     #[test]
     fn f8_simulated_makespan_is_close_to_lower_bound() {
         let host = HostParameters {

@@ -2,9 +2,12 @@
 //! expire (guarantee P7). A `Need` says what a certificate requires, such as nothing, renewal or a
 //! new key. More urgent needs compare as greater.
 //!
-//! A joined host is a host that entered the federation by invitation. It stores two more sets of
-//! credentials that need renewal. Its commands use the first set. Its workers share the second set
-//! while the authority is unreachable.
+//! Each process has its own credentials. A *joined host*, which entered the federation by
+//! invitation, stores three further sets that need renewal:
+//!
+//! - the host's own credentials, with which it requests credentials for its processes;
+//! - credentials for the user's commands;
+//! - credentials that workers share while the certificate authority is unreachable.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -48,8 +51,8 @@ pub fn keep_renewed(credentials: Credentials) -> BoxFuture<'static, ()> {
                 }),
             );
         }
-        // Give the process the workers' shared credentials now. The first renewal is slow if the
-        // authority is down, and workers should not have to wait for it.
+        // Make the workers' shared credentials available before the first renewal. That renewal is
+        // slow if the authority is down, and workers should not have to wait for it.
         host.iter().for_each(|host| host.share_with(&credentials));
         loop {
             let need = most_urgent_need(&credentials, host.as_ref());
@@ -93,10 +96,11 @@ fn renew_now(credentials: &Credentials) -> Option<HostCredentials> {
     host
 }
 
-/// Restores a starting process's credentials if they are unusable. This call blocks.
+/// Restores a starting process's credentials if they are unusable or need a new key. This call
+/// blocks.
 ///
 /// # Errors
-/// Fails if no process answers, or the authority refuses the request.
+/// Fails if the credentials are still unusable, because the authority is unreachable or refuses.
 pub fn recover(credentials: &Credentials) -> Result<(), IdentityError> {
     credentials.certificate();
     // `Need` is ordered by urgency. Less urgent needs are left to `keep_renewed`.

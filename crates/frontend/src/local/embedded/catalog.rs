@@ -9,8 +9,10 @@ use tokio::sync::watch;
 use super::child_process::{ChildProcess, ProcessSpec};
 use super::{EmbeddedError, create_private_dir, loopback_address};
 
-/// Catalog replicas that listen on loopback. Has the same runtime requirements and drop behaviour
-/// as [`super::EmbeddedFederation`].
+/// Catalog replicas that listen on loopback. Dropping this value kills them.
+///
+/// Use it on a current-thread runtime, and keep that thread alive, because the replicas exit with
+/// the thread that started them.
 #[derive(Debug)]
 pub struct EmbeddedCatalog {
     /// The addresses of the replicas.
@@ -22,7 +24,8 @@ pub struct EmbeddedCatalog {
 }
 
 impl EmbeddedCatalog {
-    /// Starts `count` replicas with all files in `dir`. The first one creates the catalog, the others join it.
+    /// Starts `count` replicas with all files in `dir`. The first replica creates the catalog, and
+    /// the others join it.
     ///
     /// # Errors
     /// Fails if the directory cannot be used, or a child does not become ready.

@@ -45,8 +45,8 @@ struct RoleFileContents {
     /// Makes `copy_id` unique even if `location` is equal on two hosts. Chosen at random whenever a
     /// snapshot of the primary's state is installed.
     nonce: u64,
-    /// Whether the last start used `--take-over`. It is recorded because a service passes the same
-    /// options on every restart.
+    /// Whether the last start used `--take-over`. A service passes the same options on every
+    /// restart, so a repeated `--take-over` is ignored if a standby may have taken over since.
     #[serde(default)]
     took_over: bool,
 }

@@ -1,8 +1,12 @@
 //! Decides whether a site's CPUs are slower than those at other sites.
 //!
-//! Long run times may also mean that the site happened to get the long tasks. The scheduler skips a
-//! slow site, so the site gets no chance to show that it is fast after all. The measured slowdown
-//! therefore expires after the site has been skipped for a while.
+//! Run times are compared between sites. For example, a site is slow if its tasks take 8 s while
+//! the same kind of task takes 1 s elsewhere. The scheduler may then *skip* the site, and keep
+//! tasks queued for a faster site.
+//!
+//! The verdict can be wrong, because the site may just have got the long tasks. A skipped site
+//! produces no new run times to correct it. The measured slowdown therefore expires after the site
+//! has been skipped for a while.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +19,7 @@ pub(in crate::scheduler) struct CpuSpeed {
     /// The log ratio of run times here to concurrent run times at another site.
     pub(super) run_time_ratio: LogMean,
     /// The logarithm of the factor by which the site is slower, or 0 if the difference is not
-    /// statistically significant.
+    /// statistically significant. `DOUBLING` stands for a factor of two.
     slowdown: i64,
     /// The total time for which the site has been skipped since its last measurement, and the
     /// moment up to which that total is counted.
@@ -27,7 +31,8 @@ pub(in crate::scheduler) struct CpuSpeed {
 }
 
 impl CpuSpeed {
-    /// Returns the slowdown for one category (kind of task), or 0 if there are too few samples.
+    /// Returns the site's slowdown if there are enough samples to apply it to a category (a kind of
+    /// task), and 0 otherwise.
     /// `compared_runs` says how many of the category's runs here were compared with another site.
     pub(super) fn slowdown(&self, compared_runs: u8) -> i64 {
         if compared_runs > 1 || self.run_time_ratio.count >= GENERAL_SAMPLES_MIN {
@@ -48,8 +53,7 @@ impl CpuSpeed {
         let standard_error = (ratio.variance.max(reference.variance).max(0)
             / ratio.count.min(reference.count))
         .isqrt();
-        // The site must be about a third slower (`DOUBLING / 3` in log space), plus three standard
-        // errors.
+        // The site must be slower by a third of a doubling (about 26%), plus three standard errors.
         let is_significant = ratio.count > 1 && slowdown > DOUBLING / 3 + 3 * standard_error;
         self.slowdown = if is_significant { slowdown } else { 0 };
         self.skipped_for.0 = Span::ZERO;
@@ -69,8 +73,8 @@ impl CpuSpeed {
         );
         let turnarounds_to_skip =
             (self.run_time_ratio.count as u64 / 2).clamp(1, SKIPPED_TURNAROUNDS_MAX);
-        // Assume a new batch if the queue has doubled, or if no task has skipped the site for a
-        // whole turnaround.
+        // Assume a new batch if the queue has doubled, or if the last skip ended more than a
+        // turnaround ago.
         let is_new_batch = queued
             >= 2 * std::mem::replace(&mut self.queued_at_last_skip, queued).max(1)
             || now > counted_until + turnaround;
@@ -118,7 +122,8 @@ mod tests {
     #[test]
     fn slowdown_expires_at_the_next_batch_after_one_skipped_turnaround() {
         let mut speed = slow_site();
-        // A category with no runs here is unaffected. With two runs, it is 2^3 = 8 times slower.
+        // A category with no runs here is unaffected. With two runs, the slowdown is three
+        // doublings, a factor of 8.
         assert_eq!((speed.slowdown(0), speed.slowdown(2)), (0, 3 * DOUBLING));
         let at = |second| Time(0) + Span::secs(second);
         // A batch of six tasks arrives every 6 s, so the queue lengths are 6, 5, ..., 1, 6, 5, ...
