@@ -29,6 +29,7 @@ fn logs_and_explain_show_a_task_after_its_delivery() {
             .contains("task 2 of run 1")
     );
 
+    // Run 2 goes to a project, whose task numbers start at 1 again.
     let _daemons = start_project(&fixture, "");
     fixture
         .run("submit --output x 'seq 100000; touch x'", SOON)
@@ -115,6 +116,7 @@ fn a_later_task_reads_the_local_copy_of_a_delivered_output() {
     fixture
         .run("submit --output x 'echo made > x'", SOON)
         .ended_with(0);
+    // An in-place task would look for `x` in the user's directory, where it has not arrived yet.
     let refused = fixture
         .run("submit --in-place --after 1 cat x", SOON)
         .ended_with(2);
@@ -134,6 +136,8 @@ fn a_later_task_reads_the_local_copy_of_a_delivered_output() {
 
 #[test]
 fn rerun_gets_all_checkpoint_files_or_none() {
+    // The failed run leaves `state` and `trace`. The command mentions one of them, and the rerun
+    // gets both. If `trace` was deleted, the rerun gets neither and starts again from step 1.
     for (mentioned_file, is_trace_deleted) in [("state", false), ("trace", false), ("state", true)]
     {
         let fixture = Fixture::new();
@@ -160,6 +164,7 @@ fn a_retry_takes_other_options_and_continues_from_the_checkpoint() {
     for (limit_option, selection) in [("--time-limit 1", "failed"), ("", "cancelled")] {
         let fixture = Fixture::new();
         let _daemons = start_project(&fixture, "");
+        // Exit status 85 asks for a restart from the checkpoint.
         write_steps(&fixture, "trap 'exit 85' TERM; sleep 600 & wait");
         fixture
             .run(
@@ -173,6 +178,7 @@ fn a_retry_takes_other_options_and_continues_from_the_checkpoint() {
             fixture.run("cancel 1", SOON).ended_with(0);
         }
         assert_ne!(fixture.run("wait 1", SOON).code, Some(0));
+        // The script sources this file, so the retry would exceed the old limit of one second.
         fixture.write("repaired", "sleep 2");
 
         fixture

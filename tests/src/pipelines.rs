@@ -182,6 +182,7 @@ fn a_wait_does_not_overwrite_results_with_another_directorys_outputs() {
 #[test]
 fn a_task_in_place_runs_again_if_another_has_overwritten_its_file() {
     let fixture = Fixture::new();
+    // The third command equals the first, but must not be skipped: the second has overwritten `q`.
     for value in [1, 2, 1] {
         succeed(
             &fixture,
@@ -208,20 +209,24 @@ fn a_retry_reads_an_intermediate_file_that_was_corrected_by_hand() {
 
 #[test]
 fn resume_detects_edited_inputs_of_in_place_tasks() {
-    for first in ["submit --wait", "run"] {
+    for subcommand in ["submit --wait", "run"] {
         for command in ["sh d/file", "cat d/file", "grep -rh . d"] {
             let fixture = Fixture::new();
             let _daemons = start_project(&fixture);
             fixture.write("d/file", "echo old");
-            succeed(&fixture, &format!("{first} --in-place {command}"));
+            succeed(&fixture, &format!("{subcommand} --in-place {command}"));
             let resume = format!("run --in-place --resume-changed {command}");
-            assert_eq!(succeed(&fixture, &resume).stdout, "", "{first} {command}");
+            assert_eq!(
+                succeed(&fixture, &resume).stdout,
+                "",
+                "{subcommand} {command}"
+            );
 
             fixture.write("d/file", "echo new");
 
             assert!(
                 succeed(&fixture, &resume).stdout.contains("new"),
-                "{first} {command}"
+                "{subcommand} {command}"
             );
         }
     }

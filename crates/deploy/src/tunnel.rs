@@ -1,14 +1,6 @@
 //! Tunnels that carry connections to masters and catalog replicas over ssh. A tunnel serves either
 //! a site or a person without direct network access.
 //!
-//! In the diagram, the "first host" is where `muster site add` ran. The "agent" and the "relay" are
-//! the `muster` processes at the remote end of the ssh session.
-//!
-//! ```text
-//! site:    foreman ──> entrance, in the agent ══ ssh ══> resolver, on the first host ──> daemon
-//! person:  command ──> entrance and resolver  ══ ssh ══> relay, without keys ──────────> daemon
-//! ```
-//!
 //! This file starts and stops tunnels, and reports their state. A tunnel has these parts:
 //!
 //! - The `entrance` is a loopback port. A process connects to it, and asks for a project or the
@@ -17,6 +9,14 @@
 //!   to the federation's daemons.
 //! - `mux` carries the connections over the standard input and output of `ssh`.
 //! - The `keeper` is the service that runs `ssh` and reconnects it.
+//!
+//! A site's tunnel is started by the host where `muster site add` ran. A person's tunnel is started
+//! by their own computer, and ends in a relay that opens TCP connections on their behalf.
+//!
+//! ```text
+//! site:    foreman ──> entrance ══ ssh ══> resolver ──> master or catalog
+//! person:  command ──> entrance and resolver ══ ssh ══> relay (has no keys) ──> master or catalog
+//! ```
 
 mod entrance;
 pub(crate) mod far_end;
@@ -62,8 +62,8 @@ pub fn to_site(
     .without_directory())
 }
 
-/// Opens a tunnel to a host at which the user has just logged in. A new tunnel that cannot be opened
-/// is removed again.
+/// Opens a tunnel to a host at which the user has just logged in. A new tunnel that cannot be
+/// opened is removed again.
 pub fn open(manager: Manager, desired: &ServiceDefinition) -> Result<Step, CommandError> {
     let existing = services::find_here(desired.name())?;
     if existing
@@ -109,7 +109,7 @@ pub fn remove(service: &ServiceDefinition) -> Result<(), CommandError> {
     services::remove(service)
 }
 
-/// Restarts this host's tunnels to sites if they are down or run an older program.
+/// Restarts this host's tunnels to sites if they are down or run an older `muster` executable.
 pub fn start_all(manager: Manager) -> Result<(), CommandError> {
     for (_, service) in site_tunnels() {
         if matches!(service.location()?, ServiceLocation::Elsewhere(_)) {

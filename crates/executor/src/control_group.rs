@@ -1,9 +1,12 @@
 //! Manages one cgroup per worker slot, to limit task memory and to divide CPU time among slots. The
 //! slot's supervisor process joins the cgroup, and the tasks that it starts inherit it.
 //!
-//! cgroup v1 has one hierarchy per controller, and v2 has a single, "unified" hierarchy. A slot
-//! gets a cgroup only if this user may create one. Otherwise memory use is polled, and CPU time is
-//! not controlled.
+//! With cgroup v1, the slots' cgroups are children of the worker's cgroup, in each controller's
+//! hierarchy. With v2, the worker first moves into a child cgroup, `muster-worker`, and the slots'
+//! cgroups become siblings of that child.
+//!
+//! A slot gets a cgroup only if this user may create one. Otherwise memory use is polled, and CPU
+//! time is not controlled.
 
 use std::fs::{self, File};
 use std::io;
@@ -42,11 +45,11 @@ struct CpuControl {
     cores_milli: u32,
 }
 
-/// The cgroup API version: v1 or v2.
+/// The cgroup API version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Version {
-    First,
-    Second,
+    V1,
+    V2,
 }
 
 impl ControlGroup {
@@ -56,9 +59,9 @@ impl ControlGroup {
         let name = format!("{PREFIX}{}", &hash[..12]);
         let v2_parent = find_v2_parent();
         let joined = enter_slot_group(&name, "cpu", v2_parent.as_deref());
-        if let Some((group, Version::Second)) = &joined {
+        if let Some((group, Version::V2)) = &joined {
             // Clear the memory limit, because a previous supervisor may have left one behind.
-            let _ = fs::write(group.join("memory.max"), Version::Second.unlimited());
+            let _ = fs::write(group.join("memory.max"), Version::V2.unlimited());
         }
         Self {
             name,
@@ -120,12 +123,12 @@ impl ControlGroup {
 impl MemoryControl {
     fn open(group: &Path, version: Version) -> io::Result<Self> {
         let (limit, events, swap) = match version {
-            Version::First => (
+            Version::V1 => (
                 "memory.limit_in_bytes",
                 "memory.oom_control",
                 "memory.swappiness",
             ),
-            Version::Second => ("memory.max", "memory.events", "memory.swap.max"),
+            Version::V2 => ("memory.max", "memory.events", "memory.swap.max"),
         };
         // Disable swap, because a swapping task slows down the others. Kernels without swap lack
         // this file.
@@ -155,8 +158,8 @@ impl MemoryControl {
 impl CpuControl {
     fn open(group: &Path, version: Version) -> io::Result<Self> {
         let weight = match version {
-            Version::First => "cpu.shares",
-            Version::Second => "cpu.weight",
+            Version::V1 => "cpu.shares",
+            Version::V2 => "cpu.weight",
         };
         Ok(Self {
             weight: File::options().write(true).open(group.join(weight))?,
@@ -172,15 +175,15 @@ impl Version {
     fn weight(self, cores_milli: u32) -> u64 {
         let cores_milli = u64::from(cores_milli);
         match self {
-            Version::First => (cores_milli * 1_024 / 1_000).clamp(2, 262_144),
-            Version::Second => (cores_milli / 10).clamp(1, 10_000),
+            Version::V1 => (cores_milli * 1_024 / 1_000).clamp(2, 262_144),
+            Version::V2 => (cores_milli / 10).clamp(1, 10_000),
         }
     }
 
     fn unlimited(self) -> &'static str {
         match self {
-            Version::First => "-1",
-            Version::Second => "max",
+            Version::V1 => "-1",
+            Version::V2 => "max",
         }
     }
 }
@@ -257,14 +260,15 @@ pub fn limits_memory() -> bool {
 /// Finds the parent of the slots' cgroups in a controller's hierarchy.
 fn find_parent(controller: &str, v2_parent: Option<&Path>) -> Option<(PathBuf, Version)> {
     if let Some(current_group) = current_group_directory(controller) {
-        return Some((current_group, Version::First));
+        return Some((current_group, Version::V1));
     }
     let parent = v2_parent?;
     let controllers = fs::read_to_string(parent.join("cgroup.subtree_control")).ok()?;
-    has_word(&controllers, ' ', controller).then(|| (parent.to_owned(), Version::Second))
+    has_word(&controllers, ' ', controller).then(|| (parent.to_owned(), Version::V2))
 }
 
-/// Finds the parent of the slots' cgroups in cgroup v2.
+/// Finds the parent of the slots' cgroups in cgroup v2. Returns `None` unless this process is in
+/// `WORKER_GROUP`.
 fn find_v2_parent() -> Option<PathBuf> {
     let current_group = current_group_directory("")
         .filter(|current_group| current_group.ends_with(WORKER_GROUP))?;
@@ -376,29 +380,22 @@ mod tests {
     #[test]
     fn cpu_weight_scales_with_cores() {
         assert_eq!(
-            [500, 1_000, 8_000].map(|cores| Version::First.weight(cores)),
+            [500, 1_000, 8_000].map(|cores| Version::V1.weight(cores)),
             [512, 1_024, 8_192]
         );
         assert_eq!(
-            [500, 1_000, 8_000].map(|cores| Version::Second.weight(cores)),
+            [500, 1_000, 8_000].map(|cores| Version::V2.weight(cores)),
             [50, 100, 800]
         );
-        assert_eq!(
-            (Version::First.weight(0), Version::Second.weight(0)),
-            (2, 1)
-        );
+        assert_eq!((Version::V1.weight(0), Version::V2.weight(0)), (2, 1));
     }
 
     /// Uses plain files in place of a cgroup, so the kernel's enforcement is not tested.
     #[test]
     fn both_cgroup_versions_set_limits_and_report_oom_kills() {
         for (version, limit, events) in [
-            (
-                Version::First,
-                "memory.limit_in_bytes",
-                "memory.oom_control",
-            ),
-            (Version::Second, "memory.max", "memory.events"),
+            (Version::V1, "memory.limit_in_bytes", "memory.oom_control"),
+            (Version::V2, "memory.max", "memory.events"),
         ] {
             let group = tempfile::tempdir().expect("a temporary directory is created");
             fs::write(group.path().join(limit), "").expect("the control file is written");

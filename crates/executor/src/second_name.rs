@@ -8,7 +8,7 @@ use muster_store::content::cannot_link;
 use muster_store::publish::{Durability, flush};
 use rustix::fs::{AtFlags, Mode, OFlags, linkat, openat};
 
-/// Hard-links `source_name` in the directory `source_dir` as `target_name` in the directory `target_dir`. Copies the file if it
+/// Hard-links `source_name` in `source_dir` as `target_name` in `target_dir`. Copies the file if it
 /// cannot be linked. Symbolic links are not followed.
 pub(crate) fn link_or_copy(
     source_dir: BorrowedFd<'_>,

@@ -1,10 +1,11 @@
 //! Unpacks input archives into the sandbox.
 //!
 //! The `tar` crate iterates over the archive, but this module interprets the entries, because the
-//! crate reads long names and extensions without a size limit. Each name is resolved from the
-//! sandbox one component at a time, without following symbolic links. An entry can therefore never
-//! be written through an earlier link, and links may have any target. For example, a virtual
-//! environment links to the host's Python.
+//! crate reads long names and extensions without a size limit.
+//!
+//! An archive's symbolic links may point anywhere. For example, a virtual environment links to the
+//! host's Python. To keep a later entry from being written through such a link, each name is
+//! resolved from the sandbox one component at a time, without following links.
 
 use std::borrow::Cow;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
@@ -278,7 +279,8 @@ impl<'a> Unpacker<'a> {
             .unwrap_or(("", name.as_str()));
         let file_name = os_text::decode(file_name);
         let dir = match self.cached_parent.take() {
-            // The cached directory is still inside the sandbox, because no task is running yet.
+            // The cached directory is still inside the sandbox, because the task, which could move
+            // it, has not started yet.
             Some((cached_path, dir)) if cached_path == parent => dir,
             Some(_) | None => self.open_or_create_dir(parent)?,
         };

@@ -1,6 +1,6 @@
 //! Downloads the results of tasks to this computer.
 //!
-//! `download` fetches outputs and streams for every front end. The caller supplies the
+//! `download` fetches output files, standard output and standard error. The caller supplies the
 //! `destinations`, and `result_places` decides whether an existing file is overwritten. `notes`
 //! tells the user about missing inputs and discarded files.
 

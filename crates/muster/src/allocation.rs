@@ -26,7 +26,7 @@ pub enum Allocation {
     },
 }
 
-/// A host in a Grid Engine parallel environment.
+/// A host of the job, and the number of slots (usually cores) that the job has there.
 #[derive(Debug, PartialEq, Eq)]
 pub struct HostSlots {
     name: String,
@@ -68,8 +68,8 @@ impl Allocation {
         self.nodes() > 1 || is_on_login_node
     }
 
-    /// Returns a warning if the command uses only one of the job's nodes. A multi-node Slurm step
-    /// needs no warning, because it runs the command on every node.
+    /// Returns a warning if the command uses only one of the job's nodes. No warning is needed if
+    /// `srun` has started the command on several nodes (a multi-node Slurm step).
     pub fn warn_of_idle_nodes(&self) -> Option<String> {
         let runs_on_every_node = non_empty_env("SLURM_STEP_NUM_NODES")
             .is_some_and(|nodes| nodes != "1")
@@ -102,8 +102,8 @@ impl Allocation {
             }
             Allocation::GridEngine { hosts } => {
                 let launcher = |(node, host): (usize, &HostSlots)| {
-                    // Bypass `qrsh` on the first host, because the parallel environment may not
-                    // allow another task there.
+                    // Start the program directly on the first host. The job script already runs
+                    // there, and Grid Engine may not allow a `qrsh` task in addition.
                     let mut command = Command::new(if node == 0 { program } else { "qrsh" });
                     if node > 0 {
                         command.args(["-inherit", "-nostdin", &host.name, program]);

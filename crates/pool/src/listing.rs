@@ -75,6 +75,7 @@ impl Pool {
             let Some(number) = definition.job_number(&listed.name).or_else(renamed) else {
                 continue;
             };
+            // The trial job only tests the submit options, and is not tracked.
             if number == crate::TRIAL_JOB {
                 continue;
             }
@@ -96,13 +97,12 @@ impl Pool {
         }
         for (number, reason) in ended_jobs {
             let is_connected = |job: &Job| job.connected_ms.is_some();
-            // End a tracked job only if no other entry shows it alive and its worker is
-            // disconnected.
+            // Keep the job if another entry shows it alive, or if its worker is still connected.
             if !present.contains(&number) && !self.jobs.get(&number).is_none_or(is_connected) {
                 self.end(now, definition, number, reason);
             }
         }
-        // Forget the assumed limit on the number of jobs if the batch system now allows more.
+        // The ceiling is the number of jobs that the batch system is assumed to accept at most.
         self.clear_exceeded_ceiling();
         self.is_empty = present.is_empty();
         self.expire_missing_jobs(now, definition, &present, &listing.silent_hosts);
@@ -163,8 +163,8 @@ impl Pool {
         };
     }
 
-    /// Counts the jobs that are missing from this listing, and ends any that have been missing too
-    /// many times.
+    /// Counts how many listings in a row have omitted each job, and ends the jobs that have been
+    /// missing too many times.
     fn expire_missing_jobs(
         &mut self,
         now: WallMs,

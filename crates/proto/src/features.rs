@@ -9,7 +9,7 @@ use crate::counted::Counted;
 use crate::limits::{OFFERED_FEATURES_BYTES_MAX, SHAPES_MAX};
 use crate::task::Template;
 
-/// A kind of worker with features.
+/// A kind of worker: its features, its size (`shape`) and its named resources (`counted`).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct FeaturedWorker {
     pub features: BTreeSet<String>,
@@ -54,7 +54,7 @@ pub fn is_of_gpu(feature: &str) -> bool {
     version.is_some_and(|version| version.starts_with(|first: char| first.is_ascii_digit()))
 }
 
-/// Whether workers detect this feature automatically.
+/// Returns whether a feature describes the host's CPU, C library or GPU, which workers detect.
 pub fn is_of_host(feature: &str) -> bool {
     feature.starts_with(PROCESSOR) || feature.starts_with(LIBRARY) || is_of_gpu(feature)
 }

@@ -23,7 +23,7 @@ pub trait Machine {
     /// Handles `input` and appends the resulting outputs, in the order in which the driver must
     /// start them.
     ///
-    /// `now` never runs backwards. Work per call is bounded by `limits`.
+    /// `now` never runs backwards. Work per call is bounded by the constants in `limits`.
     fn handle(&mut self, now: Time, input: Self::Input, out: &mut Vec<Self::Output>);
 
     /// Returns when the state machine next needs an `Input::Tick`, and why.
@@ -91,13 +91,14 @@ pub enum Input<L> {
     Arriving {
         digest: Digest,
     },
-    /// A client has asked whether the store has this file, and will upload it if not.
+    /// A client has announced that it needs this file, and will upload it unless the store has it.
     Announced {
         digest: Digest,
         /// Identifies the client's file transfer connection.
         sender: u64,
     },
-    /// A requested file is missing from the store, although the state machine may still list it.
+    /// A peer has requested a file that the store lacks. The state machine may still believe that
+    /// the file is there.
     Missed {
         digest: Digest,
     },

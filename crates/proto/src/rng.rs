@@ -60,7 +60,8 @@ pub fn mix(x: u64) -> u64 {
     x ^ (x >> 31)
 }
 
-/// SplitMix64's increment: 2^64 divided by the golden ratio, which is odd.
+/// SplitMix64's increment: 2^64 divided by the golden ratio. The increment is odd, so the counter
+/// visits every value.
 const GOLDEN: u64 = 0x9e37_79b9_7f4a_7c15;
 
 #[cfg(test)]

@@ -53,8 +53,8 @@ pub fn detect() -> Result<BatchSystem, ClusterError> {
             .filter_map(|system| Some((system.signs()?, system))),
     );
     installed.retain(|(hints, _)| is_installed(hints.program));
-    // Try systems whose environment variable is set first, because the variable shows that the user
-    // has loaded that system's module.
+    // Each system has a typical environment variable. If it is set, the user has loaded that system
+    // (`module load`), so try that system first.
     installed.sort_by_key(|(hints, _)| !has_variable(hints));
     let mut outage = None;
     for (hints, system) in installed {

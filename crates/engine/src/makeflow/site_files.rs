@@ -2,8 +2,9 @@
 //! files" are not downloaded, because garbage collection (`--gc`) would delete them anyway. The
 //! rules that read a file are its consumers.
 //!
-//! The workflow's log records site files as removed. The master keeps the producing rule's result
-//! until all consumers have succeeded, so that a resumed workflow can reuse the result.
+//! Site files do not exist locally, so the workflow's log records them as removed. The master keeps
+//! the producing rule's result until all consumers have succeeded, so that a resumed workflow can
+//! reuse the result.
 //!
 //! If a site loses a file, the master recomputes the file. If the new contents differ, the
 //! producing rule and all dependent rules run again in another pass over the workflow.
@@ -112,8 +113,9 @@ impl Engine<'_> {
             self.statuses[*rule as usize] == RuleStatus::UpToDate
                 || self.site_files.adopted.contains(rule)
         };
-        // The rule ran again only to recreate garbage-collected files. That is a problem if the
-        // contents differ and a consumer has used the old ones. (`task.key` is the old checksum.)
+        // A `Collected` rule runs again only to recreate its garbage-collected files. That is a
+        // problem if their checksum differs from the old checksum in `task.key`, and a consumer has
+        // used the old contents.
         let is_changed = self.statuses[number as usize] == RuleStatus::Collected
             && previous.is_some_and(|previous| previous.task.key != end.site_checksum)
             && self.graph.successors[number as usize]
@@ -262,6 +264,8 @@ impl Engine<'_> {
 
     /// Returns the complete rules whose lost files the master recomputed with different contents.
     fn recomputed_rules(&self) -> Result<BTreeMap<u32, ChangedOutputs>, CommandError> {
+        // A task is marked as checked once a workflow run completes. After that, the master does
+        // not recompute its outputs.
         let rules = (0..).zip(&self.makeflow.rules);
         let unchecked = rules.filter_map(|(number, rule)| {
             let site_task = self

@@ -109,7 +109,7 @@ fn a_successor_goes_to_the_worker_that_has_made_its_input() {
         let workers = ["w1", "w2", "w3"].map(|name| harness.add_worker(name, 1));
         harness.assign(master, MASTER, 1, &[1, 3, 5].map(first), &[]);
         let held = workers.map(|worker| harness.take_summary(worker).assigned[0]);
-        // The number of the producer's task, plus one.
+        // Each entry of `held` is `(task, attempt)`. The successor has the next task number.
         let successor_id = held[producer].0.0 + 1;
         lease_ahead(&mut harness, master, &[successor_id]);
         for other in (0..3).filter(|index| *index != producer) {
@@ -146,6 +146,7 @@ fn lease_ahead_starts_at_once_if_its_predecessor_has_finished() {
 
 #[test]
 fn successors_are_returned_unless_their_predecessor_succeeds_with_their_input() {
+    // Task 1 either fails, or succeeds without writing `out9`.
     let ends = [
         AttemptEnd::Ran(ran(Err(Failure::Exit(1)), &[])),
         AttemptEnd::Ran(ran(Ok(()), &[])),

@@ -3,13 +3,11 @@
 //! A [`Client`] has one control connection, and opens a bulk connection for its first file
 //! transfer. If the connection breaks or the master restarts or moves, the client reconnects and
 //! repeats its unanswered requests. Each submit still takes effect once, and each outcome is
-//! returned once.
+//! returned once. A background async task, the *session*, maintains the control connection.
 //!
 //! All methods return a [`ClientError`] if the master is unreachable for
 //! [`ClientOptions::reconnect_timeout`]. They also fail if the master was restored from a backup
 //! that lacks one of this client's tasks.
-//!
-//! `ensemble` and `queue` build the tasks, and `find_master` locates the master.
 
 use std::hash::{BuildHasher, RandomState};
 use std::net::SocketAddr;
@@ -92,7 +90,8 @@ pub fn to_ranges(tasks: impl IntoIterator<Item = TaskId>) -> Vec<TaskRange> {
 
 /// A connection to a master that outlives the master's restarts.
 ///
-/// Methods take `&self` and may run concurrently. [`Client::close`] flushes all requests; dropping the client does not.
+/// Methods take `&self` and may run concurrently. [`Client::close`] flushes all requests; dropping
+/// the client does not.
 #[derive(Debug)]
 pub struct Client {
     requests: mpsc::Sender<SessionRequest>,
@@ -106,6 +105,7 @@ pub struct Client {
     /// Cache of the site storage locations (`SITE:NAME`) that this user is known to have write
     /// access to.
     writable_storage: Mutex<std::collections::BTreeSet<String>>,
+    /// The error that ended the session.
     failure: Arc<OnceLock<ClientError>>,
     /// Checks after each reconnect that the master still has this client's tasks.
     identity: IdentityCheck,
@@ -199,6 +199,7 @@ impl Client {
                 .await
                 .map_err(|_| client.session_error())?;
             client.address = address.get();
+            // A submitter who owns the project has a user's full rights within it.
             if is_peer_master && client.user.role == Role::Submitter {
                 let owner = client.queue_info().await?.owner;
                 if let Some(user) = as_project_owner(&client.user, owner.as_deref()) {
@@ -284,8 +285,8 @@ impl Client {
     /// Subscribes to the present and future outcomes of `ranges`, replacing any earlier
     /// subscription.
     ///
-    /// A range that ends at `u64::MAX` covers only this user's tasks. To receive results, use an
-    /// [`OutcomeWatch`].
+    /// A range that ends at `u64::MAX` covers only this user's tasks. Callers that collect results
+    /// should use an [`OutcomeWatch`] instead.
     ///
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.
@@ -301,7 +302,8 @@ impl Client {
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.
     pub async fn follow(&self, task: TaskId) -> Result<OutcomeStream, ClientError> {
-        // An older master treats this request as a `Watch`, which not every role may send.
+        // `stores_submits` serves as a version check. An older master treats this request as a
+        // `Watch`, which not every role may send.
         if !self.stores_submits() {
             self.check_allowed(FrameKind::Watch)?;
         }
@@ -319,7 +321,8 @@ impl Client {
         })
     }
 
-    /// Tells the master that the user has the outcomes of `tasks` and their files, so that it may remove them.
+    /// Tells the master that the user has the outcomes of `tasks` and their files, so that the
+    /// master may remove them.
     ///
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.
@@ -440,6 +443,7 @@ impl Client {
         change: DrainChange,
         windows: Vec<DrainWindow>,
     ) -> Result<Option<Vec<DrainWindow>>, ClientError> {
+        // The master ignores this field in a user's request.
         let master = MasterId(0);
         let drains = Drains {
             master,
@@ -593,7 +597,8 @@ impl Client {
         self.files.put_source_urls(sources).await
     }
 
-    /// Downloads files to their names below `root`. Each is verified and appears whole or not at all.
+    /// Downloads files to their names below `root`. Each is verified and appears whole or not at
+    /// all.
     ///
     /// # Errors
     /// Fails if the master lacks a file, a file cannot be written, or the master cannot be reached.

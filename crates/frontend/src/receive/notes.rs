@@ -2,8 +2,9 @@
 //! example because a file was not uploaded. Muster promises to name such differences (guarantee
 //! U1).
 //!
-//! A front end creates one [`RunNotes`], adds each result with the [`TaskFacts`] that it knows, and
-//! shows the notes at the end. The commands and Python's `map` differ only in their [`Syntax`].
+//! A front end (the command line or Python's `muster.map`) creates one [`RunNotes`], adds each
+//! result with its [`TaskFacts`], and shows the notes at the end. The notes suggest options in that
+//! front end's [`Syntax`].
 
 mod dropped_files;
 mod expected_environment;
@@ -35,7 +36,7 @@ use unsent_files::{UnsentFiles, missing_file_lines};
 
 /// Information about a finished task that the front end provides.
 pub trait TaskFacts {
-    /// Whether the task is a shell command for the default shell.
+    /// Whether the task is a shell command that should run in bash, if the worker has bash.
     fn prefers_bash(&self) -> bool;
     fn program(&self) -> String;
     /// Returns the directory from which the task's files were uploaded, or `None` if the task ran
@@ -134,7 +135,7 @@ impl RunNotes {
         Some(missing)
     }
 
-    /// Adds `task` to the warning about a missing program that [`RunNotes::add`] returned.
+    /// Lists `task` in the warning about `missing`, which comes from [`RunNotes::add`].
     pub fn add_affected_task(&mut self, missing: &MissingProgram, task: TaskId) {
         if let Some(occurrences) = self.missing_programs.get_mut(&missing.name) {
             occurrences.numbers.insert(task);

@@ -1,5 +1,8 @@
-//! Handles children's reports of finished or lost attempts, and the downloads of result files. A
-//! reported result is called a *run* here.
+//! Handles the reports in which children (foremen and workers) say that an attempt has finished or
+//! was lost.
+//!
+//! A finished attempt with its result is a *run*. The master judges the run and downloads its
+//! files. Unless the task must run again, the result then becomes the task's final *outcome*.
 
 use muster_proto::machine::FetchResult;
 use muster_proto::outcome::{AttemptEnd, Loss, Outcome};
@@ -117,6 +120,7 @@ impl Master {
                 leases.sites().repeat_retention(state, &run);
                 leases.ignore_run(state, &run);
             }
+            // The run used results of predecessors that the master did not accept.
             Verdict::Discard => {
                 let current = leases.tasks().stage_of(task).and_then(TaskStage::attempt);
                 if current == Some((attempt.attempt_no, run.child)) {
@@ -152,7 +156,8 @@ impl Master {
     }
 
     /// Accepts a fully downloaded result, which becomes the outcome unless the task runs again. The
-    /// caller passes the outcome to `record_outcomes`, which also records the site outputs.
+    /// caller passes the outcome to `record_outcomes`, which also records the outputs that stay at
+    /// the site.
     fn accept_result(
         &mut self,
         now: Time,
@@ -214,6 +219,7 @@ impl Master {
                 }
             }
             ResultFetchEnd::Retried => {
+                // If partly downloaded results fill the disk, postpone all but one to free space.
                 let deferred = leases.defer_stuck_results();
                 files.delete_deferred(journal, &leases.arrivals, deferred, out);
             }

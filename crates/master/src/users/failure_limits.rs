@@ -18,8 +18,8 @@ pub(crate) struct FailureLimits(BTreeMap<FailureLimit, ExceededLimit>);
 
 #[derive(Debug, Default)]
 struct ExceededLimit {
-    /// The first task that has not been checked. New tasks are checked too, because the command may
-    /// still be submitting.
+    /// Where the next search for tasks to cancel begins. The search is repeated for new tasks,
+    /// because the command may still be submitting.
     first_unchecked: TaskId,
     last_cancelled: Option<TaskId>,
 }

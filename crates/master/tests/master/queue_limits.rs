@@ -51,6 +51,7 @@ fn common_inputs_stay_while_their_session_is_connected_or_a_retry_needs_them() {
     harness.succeed(worker, attempts[1]);
     harness.advance(UNNEEDED_GRACE);
     assert_eq!(harness.deleted_files, []);
+    // A master that restarts from this journal has no connected user, so it also deletes file 2.
     let mut restarted = Harness::with(&harness.journal, |_| {});
     harness.disconnect(user);
     harness.advance(UNNEEDED_GRACE);

@@ -61,7 +61,8 @@ impl EventSource {
         let mut master = self.master.clone();
         let name = match self.of.as_deref() {
             Some("last") => return Ok(last_run()),
-            // Ignore a directory that contains no log, because it may just share a project's name.
+            // A directory without a log, which `find_log` returns unchanged, may just happen to
+            // have a project's name. The next arm treats it as that name.
             Some(path) if Path::new(path).exists() && !find_log(Path::new(path)).is_dir() => {
                 return Ok((
                     path.to_owned(),
@@ -85,7 +86,8 @@ impl EventSource {
             return Ok((name, LogLocation::Master(master)));
         }
         if master.master.is_some() || has_catalog {
-            // This is a version check: a master that stores submits can also send its event log.
+            // Older masters cannot send their event log. `stores_submits` serves as the version
+            // check.
             let serves_events = async |client: &Client| Ok(client.stores_submits());
             match master.with_client(serves_events) {
                 Ok(true) => return Ok((name, LogLocation::Master(master))),

@@ -40,8 +40,8 @@ pub fn advertised_addresses(local: SocketAddr, remote: &[SocketAddr]) -> Vec<Str
     if !local.ip().is_unspecified() {
         return vec![local.to_string()];
     }
-    // Find the default routes by looking up addresses reserved for documentation (RFC 5737, RFC
-    // 3849).
+    // Addresses reserved for documentation (RFC 5737, RFC 3849) stand in for the internet, because
+    // normally only the default route leads to them.
     let internet = SocketAddr::from((Ipv4Addr::new(192, 0, 2, 1), 9));
     let internet_v6 = local
         .is_ipv6()
@@ -152,11 +152,11 @@ pub async fn first_that_answers(
 
 /// Delay between the probes of consecutive addresses, as in RFC 8305.
 const STAGGER: Duration = Duration::from_millis(250);
-/// Time limit for any probed address to answer, including the fallback to TCP.
+/// Time limit for any probed address to answer, including the fallback from QUIC to TCP.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Returns this host's addresses that other hosts can use, IPv4 first. An IPv6 socket accepts both
-/// address families.
+/// Returns this host's addresses that other hosts can use, IPv4 first. IPv6 addresses are included
+/// only if `local` is an IPv6 socket, which accepts both address families.
 fn interface_addresses(local: SocketAddr) -> Vec<SocketAddr> {
     let is_usable = |ip: &IpAddr| match ip {
         IpAddr::V4(ip) => !ip.is_loopback() && !ip.is_link_local(),

@@ -26,15 +26,15 @@ pub struct MirrorFeed {
     changed: Notify,
 }
 
-/// The shared state. One lock covers both `last` and `limit`, so that no record can be appended
-/// while a new limit is being computed.
+/// The shared state. One lock covers both `last_record` and `limit`, so that no record can be
+/// appended while a new limit is being computed.
 #[derive(Debug)]
 pub(crate) struct FeedState {
     /// The last record of the journal.
     pub last_record: Lsn,
     /// The last record on this host's disk.
     pub durable: Lsn,
-    /// The last record that may be acknowledged.
+    /// The last record that may be acknowledged to peers. Later records wait for the standby.
     pub limit: Lsn,
     /// Changes that the standby has not confirmed. `None` if there is no standby or it fell too far
     /// behind.
@@ -50,9 +50,9 @@ pub(crate) struct FeedState {
     pub is_standby_denied: bool,
     /// The keys of the standby hosts whose users may act as the project's owner.
     pub deputies: Vec<Digest>,
-    /// Standby hosts that the primary could not connect to, with the addresses that it tried.
+    /// Standby hosts that this master could not connect to, with the addresses that it tried.
     pub unreachable_hosts: BTreeMap<String, Vec<String>>,
-    /// Sites whose rules exclude this project, with the time of each site's last report.
+    /// Sites whose policy excludes this project, with the time of each site's last report.
     pub excluding_sites: BTreeMap<String, Time>,
     /// Whether users are to be disconnected, so that they look for a successor.
     pub redirects_users: bool,
@@ -256,7 +256,7 @@ impl MirrorFeed {
         }
     }
 
-    /// Returns the sites that have recently reported that their rules exclude this project.
+    /// Returns the sites that have recently reported that their policy excludes this project.
     pub(super) fn excluding_sites(&self, now: Time) -> Vec<String> {
         let sites = &mut self.lock().excluding_sites;
         sites.retain(|_, reported_at| now.since(*reported_at) < REFUSAL_DISPLAY_TIME);

@@ -29,6 +29,7 @@ impl<'de> Flavor<'de> for PeerBytes<'de> {
 
     #[inline]
     fn size_hint(&self) -> Option<usize> {
+        // Claim that no input is left, so that postcard does not trust any declared length.
         Some(0)
     }
 

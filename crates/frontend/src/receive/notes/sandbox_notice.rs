@@ -94,7 +94,7 @@ impl SandboxNotice<'_> {
                     let (directory, len_before) = (format!("{path}/"), unsent.len());
                     let should_descend =
                         inputs.overlaps(&path) || outputs.may_have_output_in(&path);
-                    // If the directory has only unsent entries, list it instead of its contents.
+                    // If nothing in the directory is sent, report `dir/` instead of each entry.
                     if should_descend
                         && (self.find_unsent(reader, &directory, unsent)
                             || unsent.len() == len_before)
@@ -114,6 +114,8 @@ impl SandboxNotice<'_> {
         has_declared
     }
 
+    /// Describes an upload of the whole directory (`--input .`). Names the entries that the user
+    /// may want to exclude because they are large or private.
     fn describe_whole_directory(&self, reader: &mut DirectoryReader) -> String {
         let (mut notable_entries, mut files, mut bytes) = (Vec::new(), 0, 0);
         for path in reader.list("") {
@@ -172,7 +174,8 @@ struct DirectoryReader {
 }
 
 impl DirectoryReader {
-    /// Returns the paths in a directory that are not excluded. `prefix` is empty or ends in a slash.
+    /// Returns the paths in a directory that are not excluded. `prefix` is empty or ends in a
+    /// slash.
     fn list(&mut self, prefix: &str) -> Vec<String> {
         let entries = fs::read_dir(local_path(&format!("./{prefix}")))
             .into_iter()
@@ -226,8 +229,8 @@ impl DirectoryReader {
     }
 }
 
-/// Collapses many similar names into a pattern, so that they do not crowd out a single
-/// `config.ini`.
+/// Collapses many similar names into a pattern such as `*.csv (40)`, so that they do not crowd out
+/// a single `config.ini`.
 fn abbreviate(paths: Vec<String>) -> Vec<String> {
     let mut kinds = BTreeMap::<String, Vec<String>>::new();
     for path in paths {

@@ -268,8 +268,8 @@ async fn run_control_loop(
 /// Returns the manager's current address and its number of unfinished tasks.
 async fn query_manager(args: &WorkQueueFactoryArgs) -> Result<(SocketAddr, u64), CommandError> {
     let mut location = args.manager.location(None)?;
-    // Try without a catalog first, because a local manager needs none and an old launch script may
-    // still name Work Queue's catalog.
+    // Use `--catalog` only if the manager cannot be found without it. In an old launch script, the
+    // option may still name Work Queue's catalog server instead of Muster's.
     if location.address().await.is_err() {
         location.catalog = args
             .catalog

@@ -1,8 +1,8 @@
 //! Compacts segments, the append-only files that hold small objects. Compaction reclaims dead
 //! bytes, which belong to removed entries.
 //!
-//! A segment is emptied from its end: some live entries are copied and synced, and then the segment
-//! is truncated. With small steps, this needs very little free space.
+//! A segment is emptied from its end: each step copies the last few live entries to the newest
+//! segment, syncs them, and truncates the old segment. Small steps need very little free space.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -38,6 +38,7 @@ impl Segments {
             CompactionNeed::Routine => {
                 dead_bytes(segment) > segment.live_bytes.max(SEGMENT_BYTES / 2)
             }
+            // The segment's file was deleted or could not be synced, so its entries must move.
             _ if segment.is_broken => true,
             CompactionNeed::Periodic => dead_bytes(segment) >= segment.live_bytes,
             CompactionNeed::Urgent => dead_bytes(segment) > 0,
@@ -136,7 +137,8 @@ impl Segments {
         by_offset.into_values().collect()
     }
 
-    /// Copies entries, and updates the index once the copies are durable. Damaged entries are dropped.
+    /// Copies entries, and updates the index once the copies are durable. Damaged entries are
+    /// dropped.
     fn move_entries(
         &self,
         appender: &mut Appender,
@@ -173,6 +175,7 @@ impl Segments {
     }
 }
 
+/// How many bytes are copied before each truncation.
 const STEP_BYTES: u64 = 1 << 20;
 /// The step size on a full disk. One step plus one entry fits into the space that a store reserves
 /// for its journal.
