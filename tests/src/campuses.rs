@@ -1,5 +1,8 @@
 //! Tests federations with several sites and people: joining by invitation, revocation, roles, site
 //! rules, and data that stays at a site.
+//!
+//! `nd` is the name of an example site. The prefix `s3_` names a guarantee in
+//! `docs/reference/guarantees.md`.
 
 use std::fs;
 use std::path::Path;
@@ -99,6 +102,7 @@ fn site_joins_and_is_revoked() {
         "{}",
         refused.stderr
     );
+    // A revoked site can join again with a new invitation.
     assert!(
         owner
             .join(&address, "nd", "--role foreman --site nd")
@@ -183,6 +187,7 @@ fn tokens_and_keys_do_not_leak() {
         if contains(contents, key) {
             files_with_key.push(path);
         }
+        // The authority's signing key may exist only in the owner's `keys` directory.
         let is_signing_key = path.ends_with("authority.key");
         assert_eq!(
             path.contains("/keys/authority.key"),
@@ -225,6 +230,7 @@ fn s3_people_share_the_queue_fairly_and_are_counted_separately() {
     // The colleague's task 21 finishes although the owner queued 20 five-minute tasks first.
     run(format!("wait {colleague} 21"));
 
+    // The colleague is now listed second, because people without unfinished tasks come last.
     let colleague_hours = people(&address)[1]["core_hours"].take();
     assert!(
         colleague_hours.as_f64() >= Some(0.2 / 3_600.0),
@@ -512,7 +518,8 @@ fn workers_and_sites_can_restrict_submitters() {
     assert!(reason.contains("runs tasks of its submitter"), "{reason}");
     let rules = foreman.state_dir().join("site.toml");
     fs::write(&rules, "banned_people = ['carol']\n").expect("the file system is writable");
-    let _other = Daemon::worker(&owner.fixture, "other", &address, 1);
+    // This worker belongs to the master's own site, `home`, and runs anyone's tasks.
+    let _home_worker = Daemon::worker(&owner.fixture, "other", &address, 1);
     let wait_for_first_task = || {
         let line = format!("wait --master {address} --json 1");
         owner.fixture.run(line, LONG).ended_with(0).last_json()

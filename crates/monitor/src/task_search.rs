@@ -47,7 +47,7 @@ pub(crate) async fn find_tasks(
     } else {
         TaskPlaces::default()
     };
-    // `filter.like` names an example task. Only tasks that failed in the same way match.
+    // `failed_like` names an example task. Only tasks that failed in the same way match.
     let wanted_failure = match filter.failed_like {
         Some(task) => Some(
             fetch_record(client, task)

@@ -1,8 +1,9 @@
-//! Tasks. Each task consists of a template, which it shares with other tasks, and its own body.
+//! The description of a task: its command, files, dependencies and scheduling policy.
 //!
-//! A submit is a group of tasks that one person submitted together. A task's predecessors are the
-//! tasks that it depends on. A task is leased ahead if a site receives it before its predecessors
-//! have finished. A scheduler's children are the workers and foremen to which it gives tasks.
+//! Tasks that are submitted together (a *submit*) usually differ very little. For example, a
+//! thousand tasks run the same program with the same resources, each on a different file. The
+//! common settings are therefore stored once, in a `Template`. Each task adds only a `TaskBody`
+//! with its own arguments and files.
 
 mod argv;
 mod changes;
@@ -98,15 +99,15 @@ pub struct Template {
     /// releases give the task the whole device.
     pub gpu_share_milli: u32,
     /// Whether the tasks change something other than their outputs. If so, neither they nor their
-    /// successors are leased ahead.
+    /// dependents are *leased ahead*: sent to a site before their dependencies have finished.
     pub side_effects: bool,
     /// Whether a trailing `sh -c COMMAND` runs in Bash on workers that have Bash. Ignored when
     /// deciding whether two tasks are the same.
     pub prefers_bash: bool,
     /// The hosts, workers and sites at which the tasks must not run.
     pub excluded: Vec<String>,
-    /// The time that a worker must have left. A master sets it for tasks that were interrupted by
-    /// the end of a batch job.
+    /// The lifetime that a worker must have left. A master sets it for tasks that were interrupted
+    /// because their worker's allocation on the cluster ended.
     pub time_need: Option<crate::fit::TimeNeed>,
     /// The directory through which a `muster` command exchanges files directly with workers on the
     /// same host, encoded with [`crate::os_text`]. Workers that serve a site ignore it.
@@ -118,9 +119,8 @@ pub struct Template {
     /// The options as last submitted, before any `muster update`. Set by the master when the tasks
     /// are updated.
     pub submitted_options: Option<Box<TaskChanges>>,
-    /// `muster update` gives the tasks that it changes a new template, but they must still share
-    /// limits such as `running_max` with the unchanged tasks. If there is no `submit` to group them
-    /// by, this field names the original template.
+    /// The original template, if `muster update` has derived this template from it. Without a
+    /// `submit`, this id lets updated and unchanged tasks share limits such as `running_max`.
     pub first_template: Option<crate::TemplateId>,
 }
 
@@ -190,8 +190,8 @@ pub struct TaskBody {
     pub inputs: ThinVec<InputFile>,
     /// Outputs beyond the template's.
     pub outputs: ThinVec<OutputFile>,
-    /// The task's predecessors. In a task that is leased ahead to a foreman, each entry is a single
-    /// task that must succeed at the foreman's site.
+    /// The tasks that this task waits for, its *predecessors*. In a task that is leased ahead to a
+    /// foreman, each entry is a single task that must succeed at the foreman's site.
     pub dependencies: ThinVec<Dependency>,
     /// Overrides the template's software.
     pub software: Option<Box<InputFile>>,
@@ -255,7 +255,7 @@ pub const SLOT_MARK: char = '\u{ee00}';
 /// The time that a program may take by default to exit after SIGTERM.
 pub const GRACE_DEFAULT: Span = Span::secs(10);
 
-/// Task listings omit this argument of a function call and everything after it.
+/// Task listings omit this argument of a `Command::Call` task and everything after it.
 const FIRST_HIDDEN_ARG: &str = "--data";
 
 impl Command {
@@ -501,7 +501,7 @@ pub struct Policy {
     pub wall_max: Option<Span>,
     /// The run time after which an attempt is aborted as a straggler, in percent of the category's mean.
     pub fast_abort_percent: Option<u32>,
-    /// The algorithm that chooses a child.
+    /// The algorithm that chooses the worker or foreman for a task.
     pub algorithm: Algorithm,
     /// Hosts or sites to choose under [`Algorithm::PreferredHosts`], best first.
     pub preferred: Vec<String>,
@@ -520,7 +520,7 @@ impl Default for Policy {
     }
 }
 
-/// An algorithm that chooses among the children that a task fits.
+/// How a scheduler chooses among its children (workers and foremen) that can run a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Algorithm {
     /// The first child with enough free resources.
@@ -565,7 +565,7 @@ impl TaskBody {
         self.inputs.iter().chain(self.software.as_deref())
     }
 
-    /// Returns the outputs of other tasks that this task has received.
+    /// Returns the inputs made by other tasks that this task has received so far.
     pub fn made_inputs(&self) -> &[MadeInput] {
         self.progress
             .as_ref()

@@ -112,7 +112,7 @@ pub fn locate(dir: &OutputDir, signer: Option<&Signer>) -> Option<PathBuf> {
         .then(|| Path::new(".").join(&path))
 }
 
-/// Generates a random key for a new submit.
+/// Generates the random `SubmitKey` that identifies a new submit. It is not used for signing.
 ///
 /// # Errors
 /// Fails if the system's random number generator fails.
@@ -146,6 +146,7 @@ mod tests {
                 locate(&dir, Some(&other_signer)),
                 untrusted_path.map(PathBuf::from)
             );
+            // Changing the path invalidates the signature.
             let path = "/etc".to_owned();
             assert_eq!(
                 locate(

@@ -1,5 +1,6 @@
-//! Handles tasks whose files do not fit on a child's disk. Such a task tries other children without
-//! using up retries (guarantee W4), and fails when no child is left.
+//! Handles tasks whose files do not fit on the disk of a child (a worker or foreman). Such a task
+//! tries other children without using up retries (guarantee W4). If no child is left, the task
+//! waits for `LARGER_DISK_GRACE` in case a child with a larger disk joins, and then fails.
 
 use std::collections::BTreeMap;
 
@@ -39,8 +40,7 @@ impl TooLargeTasks {
         self.tasks.insert(task, TooLarge { bytes, fails_at });
     }
 
-    /// Fails the tasks that have had no child left to try for `LARGER_DISK_GRACE`, and returns
-    /// their outcomes.
+    /// Fails the tasks whose wait for a larger disk has expired, and returns their outcomes.
     pub(super) fn take_failed(
         &mut self,
         now: Time,

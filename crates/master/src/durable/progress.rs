@@ -1,5 +1,8 @@
-//! Applies the journal events that change the body of an open (unfinished) or failed task. A *made
-//! input* is an input that another task produced. A body's *weight* is its estimated size in bytes.
+//! Applies the journal events that change an open (unfinished) or failed task. For example, a task
+//! saves a checkpoint, or receives an input that another task made (a `MadeInput`).
+//!
+//! Each change also updates the reference counts of the task's files, and `open_weight`, the
+//! estimated size of all open tasks in bytes.
 
 use std::collections::BTreeSet;
 use std::mem;
@@ -48,6 +51,7 @@ impl DurableState {
         let Some(OpenTask { body, .. }) = self.open.get_mut(&task) else {
             return;
         };
+        // `fan_ins` caches an index for each task that waits for many inputs.
         let mut index = self.fan_ins.take(task, body);
         let old_weight = index.weight;
         let replaced = index.receive(body, made_inputs);
@@ -113,8 +117,8 @@ impl DurableState {
             .chain(made_inputs)
             .filter(|dependency| {
                 let mut retried = self.failed.retried_in(dependency.first, dependency.last);
-                // Task numbers only grow, so a retry with a higher number than `failed_task` was
-                // created after it. Only such a retry is waited for.
+                // Wait only for retries that were created after `failed_task`, and therefore have
+                // higher task numbers.
                 retried.any(|predecessor| self.latest_retry(predecessor) > failed_task)
             });
         let reopened: BTreeSet<_> = reopened.collect();

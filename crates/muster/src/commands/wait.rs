@@ -105,8 +105,8 @@ async fn discard(
     if !client.user().role.may_submit() {
         return Err(ClientError::NotAllowed(client.user().clone()).into());
     }
-    // `numbering` lists the task numbers that the master has issued. Discard nothing if the user's
-    // numbers may now mean other tasks.
+    // A master that has lost tasks, for example in a restore from a backup, may have reissued their
+    // numbers. Discard nothing in that case, because the user's numbers may now mean other tasks.
     let numbering = client.numbering().await?;
     let checked = filter.check_last_in(&numbering).map_err(CommandError::from);
     if let Err(error) = checked.and_then(|()| check_not_reissued(selector, master_name, &numbering))
@@ -117,6 +117,7 @@ async fn discard(
     let ranges = filter.ranges(client).await?.into_iter();
     let issued = ranges.flat_map(|range| numbering.issued_in(range));
     let tasks: TaskSet = issued.map(|issued| issued.range()).collect();
+    // Make the following calls fail if the master loses these tasks in the meantime.
     client.rely_on(&tasks);
     let (states, reports_delivery) = match client.durable_states(&tasks).await? {
         Some(states) => (states, true),
@@ -129,6 +130,7 @@ async fn discard(
         if entry.is_undelivered || !reports_delivery && entry.state != KnownState::Open {
             let mut ended: Vec<TaskId> = tasks_of(entry.range).collect();
             if people == People::Caller {
+                // An older master does not filter by person, so do it here.
                 let others = client.find_unfiltered_tasks_of_others(&ended).await?;
                 ended.retain(|task| !others.contains(*task));
             }
@@ -137,7 +139,7 @@ async fn discard(
         }
     }
     SubmittedTasks::read(numbering.master)?.note_received(client, &discarded);
-    // The reply confirms that the master has handled all earlier requests.
+    // Make one more round trip, to be sure that the master has handled all earlier requests.
     client.numbering().await?;
     Ok(ExitCode::Success)
 }

@@ -49,6 +49,7 @@ pub fn web(args: &WebArgs) -> Result<ExitCode, CommandError> {
     let replicas = master.catalog.replicas_or_joined(master.keys.as_deref());
     let project = match master.name() {
         Ok(name) => Some(name),
+        // With a catalog, no project needs to be selected, because all projects are shown.
         Err(_) if master.project.is_none() && replicas.is_some() => None,
         Err(error) => return Err(error),
     };

@@ -1,4 +1,4 @@
-//! The Raft messages that replicas exchange.
+//! The Raft messages that catalog replicas exchange.
 //!
 //! The Raft library has its own message types, but the library's decoder can crash on malicious
 //! input, so it never gets bytes from a peer. Peers send the types in this module instead, which
@@ -192,7 +192,7 @@ pub struct Snapshot {
     pub term: u64,
     /// The membership as of `index`.
     pub membership: Membership,
-    /// The encoded directory with its checksum.
+    /// The catalog's encoded contents, with their checksum.
     pub bytes: Vec<u8>,
 }
 

@@ -55,8 +55,8 @@ pub struct TaskRecord {
     /// The number of the task that retries this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retried_as: Option<TaskId>,
-    /// A failure summary uses one record to represent all tasks with the same error. There, this
-    /// field counts the tasks that succeeded when retried. It is unused elsewhere.
+    /// The number of tasks with this error that a successful retry has repaired. Set only in
+    /// failure summaries, where one record stands for all tasks with the same error.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub repaired: u64,
     /// Set if an input was recomputed, and other tasks have read a different version of it.
@@ -99,8 +99,8 @@ pub struct TaskRecord {
     /// The phase of an open task, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub open_phase: Option<Phase>,
-    /// Identifies the queue in which this task waits at the master, by the id of the queue's first
-    /// task. Use this id to look up why the queue waits in the project overview.
+    /// The first task of the queue in which this task waits at the master. The project overview
+    /// lists the queue's reason for waiting under that id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first_in_queue: Option<TaskId>,
 }

@@ -255,8 +255,7 @@ fn write_budget(f: &mut Formatter<'_>, budget: &Budget, used: Span) -> fmt::Resu
     } else {
         "spent, so no more of these tasks start there"
     };
-    // Show hours with four decimals. 0.0001 h is 0.36 s, so count whole steps of 0.36 s, and divide
-    // the count by 10 000.
+    // Convert to hours, rounded to four decimals (0.0001 h is 0.36 s).
     let [used, limit] =
         [used, budget.core_time].map(|time| (time.as_secs_f64() / 0.36).round() / 1e4);
     write!(

@@ -7,8 +7,6 @@
 //! There is one special case. Suppose that only the GPU workers have enough cores for a 64-core
 //! task. GPU tasks would always go first and starve that task. So while GPU tasks are waiting, the
 //! 64-core task counts as scarce too. The same holds for large-memory workers.
-//!
-//! A class is a queue of tasks with equal requirements. A shape is one worker's total resources.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,14 +14,15 @@ use muster_proto::{Resources, TaskKey};
 
 use super::Scheduler;
 
-/// Whether few or many workers can run a class. `Scarce` classes are scheduled first.
+/// Whether few or many workers can run a class, which is a queue of tasks with equal requirements.
+/// `Scarce` classes are scheduled first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Supply {
     Scarce,
     Ample,
 }
 
-/// The number of workers with each shape, including workers below foremen.
+/// The number of workers with each shape (total resources), including workers below foremen.
 #[derive(Debug, Default)]
 pub(super) struct WorkerCensus {
     /// Disk space is zeroed in the keys, because it varies between otherwise equal workers.

@@ -82,7 +82,7 @@ impl IdentityChecker {
 }
 
 /// Returns whether a run matches the submitted task. Ignores the fields that the master chooses:
-/// resources, CPU level and required capabilities (`body_needs`).
+/// resources, the required CPU type (a `PROCESSOR` feature) and capabilities (`body_needs`).
 fn matches_submission(submission: &TaskDescription, run: &SimulatedRun) -> bool {
     let mut expected = Template {
         resources: run.template.resources,

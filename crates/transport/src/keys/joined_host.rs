@@ -7,14 +7,14 @@
 //!
 //! ```text
 //! identity.pem     the host's key and certificate
-//! addresses        the processes by which it joined
-//! catalog          those of them that are replicas of the catalog, and the replicas that it has now
-//! commands/        the credentials of its commands, if the host is no person
-//! workers/SITE/    the credentials that workers share while the authority is not reached
-//! attempts         the back-off of commands that could not renew
-//! invitation       the digest of the token by which it joined
-//! route.json       the ssh tunnel through which it reaches the federation, if it needs one
-//! roles/ROLE/      the same for each further role, without the addresses
+//! addresses        the daemons' addresses from the invitation token
+//! catalog          the catalog replicas' addresses, from the token or learned later
+//! commands/        credentials for `muster` commands, if the host joined in a daemon's role
+//! workers/SITE/    fallback credentials for workers while the authority is unreachable
+//! attempts         the back-off state after commands have failed to renew a certificate
+//! invitation       the digest of the invitation token
+//! route.json       the ssh tunnel to the federation, if the host needs one
+//! roles/ROLE/      the same files for each additional role, except for the addresses
 //! ```
 
 use std::fs;
@@ -209,6 +209,7 @@ impl JoinedHost {
     /// Lets this host renew and replace the credentials of one of its processes.
     pub(super) fn configure_renewal(&self, credentials: &Credentials) {
         credentials.set_host(&self.dir, &self.credentials);
+        // `add_parent` prepends, so add in reverse to keep the known parents first.
         let known = credentials.parents();
         for address in self.addresses().iter().rev().chain(known.iter().rev()) {
             credentials.add_parent(*address);
@@ -324,6 +325,7 @@ impl JoinedHost {
             site: site.to_owned(),
             name: SHARED_WORKER.to_owned(),
         };
+        // There is no lifetime if this host may not request such a certificate.
         derived_lifetime_ms(self.credentials.peer(), &identity)?;
         Some(self.load_stored(identity, self.dir.join("workers").join(site)))
     }
@@ -350,8 +352,8 @@ impl JoinedHost {
         }
     }
 
-    /// Returns the credentials for a command, after any renewal that is due. While the credentials
-    /// are usable, renewal has a short timeout and backs off.
+    /// Returns the credentials for a command, after any renewal that is due. If the old credentials
+    /// still work, the command waits only briefly, and skips renewal after a recent failure.
     pub(super) fn command_credentials(&self) -> Result<Credentials, IdentityError> {
         let host = &self.credentials;
         let mut stored = self.stored_for_commands();
@@ -549,7 +551,7 @@ pub fn join_host<E: From<IdentityError>>(
 
 /// Adds a token's addresses to the front of the account's address list.
 fn remember_token(host: &JoinedHost, token: &Token) -> Result<(), IdentityError> {
-    // `token.replicas` says how many of the token's first addresses are catalog replicas.
+    // The token's first `replica_count` addresses are catalog replicas.
     let replicas = match token.replica_count {
         // The token marks no address as a catalog replica, so probe the addresses.
         0 if host.route().is_none() => replicas_of(&host.peers_at(token.addresses.clone())),

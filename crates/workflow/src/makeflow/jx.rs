@@ -3,6 +3,9 @@
 //!
 //! [`evaluate`] returns plain JSON. A workflow's `define` section sets variables for the rest of
 //! the workflow.
+//!
+//! A short expression can describe a huge value, so the evaluator counts its steps and estimates
+//! its memory use, and fails at a limit.
 
 mod decimals;
 mod estimate;
@@ -78,7 +81,7 @@ struct Evaluator<'a> {
     external: &'a dyn External,
     decimals: Decimals,
     variables: BTreeMap<Rc<str>, Value>,
-    /// The number of nested `fetch` calls that led to this file.
+    /// How deeply this file is nested in calls of `fetch`, the JX function that loads a file.
     fetch_depth: u32,
     usage: Usage,
 }
@@ -291,10 +294,10 @@ impl Evaluator<'_> {
         Ok(value)
     }
 
-    /// Updates the memory estimate after `value` has been computed, and checks the limits. Every
-    /// value adds a fixed overhead of `SLOT_BYTES`. The temporary values of the computation are
-    /// gone, so the estimate is capped at its earlier level, `held_before`, plus the size of
-    /// `value`.
+    /// Removes a computation's temporaries from the memory estimate, and checks the limits.
+    ///
+    /// Only the result, `value`, survives. The estimate is therefore at most `held_before` plus the
+    /// size of `value`. `SLOT_BYTES` is the fixed overhead of a value.
     fn release_temporaries(&mut self, held_before: u64, value: &Value) -> Result<(), SyntaxError> {
         self.usage.held_bytes =
             (self.usage.held_bytes + SLOT_BYTES).min(held_before + value.bytes());

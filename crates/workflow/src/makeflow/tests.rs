@@ -1,3 +1,6 @@
+//! Tests parsing and scheduling of Makeflow workflows, in Make-like syntax and in JX (JSON with
+//! expressions).
+
 use proptest::prelude::*;
 use serde_json::json;
 
@@ -29,6 +32,8 @@ impl External for NoFiles {
 
 #[test]
 fn parses_rule_files_variables_and_resources() {
+    // `out->o` names the file `o` in the sandbox. `@N=3` overrides `N` for this rule only, after
+    // `CORES` has been set to 2.
     let text =
         "N=2\nCATEGORY=map\nCORES=$(N)\nout->o: in\n@N=3\n\tcat in > o; echo $(N) \\$HOME $HOME\n";
     let makeflow = parse_workflow(text).expect("the workflow is valid");
@@ -45,6 +50,7 @@ fn parses_rule_files_variables_and_resources() {
 
 #[test]
 fn an_error_has_its_line_column_and_text() {
+    // The rule on line 3 has no command.
     let error = parse_workflow("a: b\n\ttouch a\nx: y\n").unwrap_err();
     assert_eq!((error.line, &*error.text), (3, "x: y"), "{error}");
     let error = parse_workflow("a: $(NOTHING)\n\ttouch a\n").unwrap_err();

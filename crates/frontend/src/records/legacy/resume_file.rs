@@ -78,9 +78,8 @@ impl ResumeFile {
                     .then_some((record.task, position))
             }));
         }
-        // Newer releases also store a record of each submit at the master. The releases that wrote
-        // resume files did not. A task with such a record therefore cannot be from this file, and
-        // only happens to have the same id, so drop it.
+        // Drop newer tasks that merely reuse an id from this file. They are recognised by their
+        // submit record at the master, which the releases with resume files never stored.
         let mut from = *first;
         while from <= *last
             && client.stores_submits()

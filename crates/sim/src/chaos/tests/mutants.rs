@@ -195,6 +195,7 @@ fn x11_site_outputs_that_fill_a_site_are_caught() {
         foremen_max: 1,
         ..Profile::default()
     };
+    // A seed with "disks of 0 bytes" gets the minimum disk size, which fits only one task.
     let has_smallest_disks =
         |seed: &u64| crate::chaos::describe_seed(*seed, &profile).starts_with("disks of 0 ");
     assert_caught_in(
