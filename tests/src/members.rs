@@ -1,5 +1,6 @@
 //! Tests certificates, revocation and project ownership across hosts with separate home
-//! directories. Tests named `p7_` check that certificates are renewed automatically (guarantee P7).
+//! directories. Tests named `p7_` check that certificates are renewed automatically (P7 in
+//! `docs/reference/guarantees.md`).
 
 use std::fs;
 
@@ -17,6 +18,7 @@ fn a_revocation_reaches_a_colleagues_master_and_cancels_tasks_on_request() {
     let _master = bob.start_registered("fold");
     eve.output("submit --array 1-2 true");
     bob.output("submit true");
+    // A revocation cannot be written to the catalog directly. It needs `key revoke`.
     owner
         .run("catalog put eve lost --kind revocation")
         .ended_with(2);
@@ -46,6 +48,7 @@ fn a_revocation_reaches_a_colleagues_master_and_cancels_tasks_on_request() {
             .output("key revoke eve --cancel-tasks")
             .contains("cancelled 2 tasks")
     );
+    // Bob's own task is unaffected.
     assert_eq!(bob.status("fold").unwrap()["tasks"]["waiting"], 1);
 }
 
@@ -123,6 +126,7 @@ fn p7_a_campus_that_is_invited_again_replaces_its_revoked_identities() {
 
     owner.invite(&campus, "--role foreman --site nd");
 
+    // The foreman and worker recover without a restart. `submit` prints the task id first.
     assert_eq!(owner.output("submit --wait echo again"), "2\nagain\n");
 }
 
@@ -166,6 +170,7 @@ fn p7_expiring_certificates_warn_and_renew_from_a_restored_key() {
     signing_master.kill();
     assert!(!bob.output("status").contains("warning"));
 
+    // A master's certificate lasts 30 days.
     hosts.set_day(24);
     until_true("the status warns of the expiry", SOON, || {
         bob.run("status")
@@ -198,6 +203,7 @@ fn a_member_finds_replicas_that_were_added_after_it_joined() {
         // The third voter is listed as the leader.
         owner.output("catalog status").matches("voter").count() == 2
     });
+    // Carol learns of the new replicas by contacting the catalog while the founder still runs.
     carol.output("projects");
     founder.kill();
     until_true("the remaining replicas answer", SOON, || {
@@ -209,13 +215,13 @@ fn a_member_finds_replicas_that_were_added_after_it_joined() {
 fn a_revoked_host_cannot_join_again_with_its_token() {
     let hosts = Hosts::new();
     let (owner, _catalog) = hosts.owner_with_catalog();
-    let (first, second) = (hosts.host("first"), hosts.host("again"));
+    let (original, rejoining) = (hosts.host("first"), hosts.host("again"));
     let token = owner.output("key invite --role foreman --site nd --uses 3");
-    first.write("token", &token);
-    second.write("token", &token);
-    first.output("join --token-file token");
+    original.write("token", &token);
+    rejoining.write("token", &token);
+    original.output("join --token-file token");
     owner.output("key revoke nd");
-    assert_ne!(second.run("join --token-file token").code, Some(0));
+    assert_ne!(rejoining.run("join --token-file token").code, Some(0));
 }
 
 #[test]
@@ -224,6 +230,7 @@ fn key_list_shows_members_revoked_by_rotation() {
     let (owner, _catalog) = hosts.owner_with_catalog();
     owner.invite(&hosts.host("carol"), "--role submitter --name carol");
     owner.output("key rotate");
+    // Carol has not contacted the federation since the rotation began, so finishing it revokes her.
     owner.output("key rotate --finish --yes");
     assert!(
         owner

@@ -1,7 +1,11 @@
-//! Tests that a federation renews its certificates and keeps working for months (guarantee P7). The
-//! hosts' clocks are advanced with libfaketime.
+//! Tests that a federation renews its certificates and keeps working for months (P7 in
+//! `docs/reference/guarantees.md`). The hosts' clocks are advanced with libfaketime.
 //!
-//! `cargo xtask soak year` covers 400 days. As root, it also gives each host its own user.
+//! There are three sites (`CAMPUSES`) and two projects. The master of `genome` runs on the host
+//! with the federation's signing key, and the master of `fold` runs on another host.
+//!
+//! The test covers 60 days, or 400 under `cargo xtask soak year`. If the long version runs as root,
+//! each host also gets its own Unix user.
 
 use std::collections::BTreeSet;
 use std::env;
@@ -57,9 +61,7 @@ fn p7_a_federation_works_through_a_rotation_a_revocation_and_two_weeks_without_i
 
     for &day in &schedule.days {
         hosts.set_day(day);
-        // The host with the signing key goes down after the tasks of day `outage.0`, and returns
-        // after those of day `outage.1`. It runs the project `genome`, so only `fold` works
-        // meanwhile.
+        // The outage begins and ends after the tasks of its first and last day.
         let is_key_host_down = schedule.outage.0 < day && day <= schedule.outage.1;
         if day == schedule.rotation_day {
             federation.rotate();
@@ -93,7 +95,7 @@ struct Federation<'a> {
     /// The master on the host that holds the signing key.
     key_master: Process<'a>,
     campuses: [Host<'a>; 3],
-    /// Two submitters. The second is revoked during the test.
+    /// The submitters, Carol and Dave. Dave is revoked during the test.
     people: Vec<Host<'a>>,
     /// The workers that have returned results.
     used_workers: BTreeSet<String>,

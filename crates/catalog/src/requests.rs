@@ -1,9 +1,14 @@
 //! Tracks a catalog replica's client requests from arrival to response. Every request has a
 //! deadline, and gets a response even if it times out.
 //!
-//! A *command* changes the directory: the leader proposes it to Raft, and answers once the log
-//! entry is applied. A *query* reads the directory. A *watch* waits for changes after a given
-//! revision. The `is_within` checks test whether a request is within the protocol's limits.
+//! The catalog's data is a key-value *directory*, replicated with Raft. There are three main kinds
+//! of request:
+//!
+//! - A *command* changes the directory. The leader proposes it, and answers once it is applied.
+//! - A *query* reads the directory.
+//! - A *watch* waits for changes after a given revision.
+//!
+//! A request is refused as malformed unless it `is_within` the protocol's limits.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,7 +43,7 @@ pub(crate) enum RequestStage {
     Waiting(Vec<u8>),
     /// A command or membership change that has been proposed and may be committed at any time.
     Proposed,
-    /// A read that is not confirmed yet.
+    /// A linearizable query that waits for Raft to confirm that this replica is up to date.
     Reading(Query),
     /// A watch that has delivered all changes up to a revision.
     Watching(Revision, Filter),
@@ -246,8 +251,8 @@ impl CatalogReplica {
         proposal: Proposal,
         out: &mut Vec<ReplicaOutput>,
     ) {
-        // Refuse to raise the command version beyond what this release supports. Committing that
-        // change would halt this replica, and possibly all others.
+        // The directory's command version determines which commands are enabled. Refuse to raise it
+        // beyond what this release supports, which would halt this replica and possibly all others.
         if matches!(proposal.command, CatalogCommand::SetCommandVersion { version } if version > COMMAND_VERSION)
         {
             return out.push(refusal(request, Refusal::Outdated));

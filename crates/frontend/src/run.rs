@@ -4,6 +4,8 @@
 //! already done, and gives the plan to a [`Run`]. Unfinished tasks of an earlier command are
 //! *adopted*: the run waits for them instead of submitting them again.
 //!
+//! A run keeps a *record* of its tasks and their results on this computer, for later commands.
+//!
 //! `muster submit` only submits tasks, `muster wait` only receives results, and `muster run` does
 //! both. A [`RunPolicy`] holds the other differences between commands. Nothing here prints: a
 //! [`RunObserver`] gets typed events.
@@ -79,8 +81,8 @@ pub struct RunPolicy {
     pub output_dir: Option<PathBuf>,
     /// Whether to collect the results of other users' tasks too.
     pub collects_all_users: bool,
-    /// Whether to fetch the command lines of successful tasks from the master, not just those of
-    /// failed tasks.
+    /// Whether the command lists successful tasks as well as failed tasks, and so needs their
+    /// command lines from the master.
     pub lists_successes: bool,
 }
 
@@ -171,7 +173,8 @@ impl<'a> Run<'a> {
         streams_dir: PathBuf,
     ) -> Result<Run<'a>, CommandError> {
         if policy.master_use == MasterUse::Shared {
-            // As a side effect, the client learns the master's id, which `Delivery::new` needs.
+            // Add the tasks of interrupted submits to the local index. The client thereby also
+            // learns the master's id, which `Delivery::new` needs.
             crate::records::killed_submits::complete_index(client).await?;
         }
         Ok(Run {
@@ -211,6 +214,7 @@ impl<'a> Run<'a> {
             }
             window_end = window.subscribe();
         }
+        // Recovered outcomes were found on this host, and can be delivered without waiting.
         let recovered = std::mem::take(&mut adopted.recovered);
         if recovered.is_empty() {
             self.watch.add(

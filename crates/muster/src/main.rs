@@ -281,7 +281,7 @@ fn parse_arguments() -> Result<Muster, clap::Error> {
 }
 
 fn main() -> process::ExitCode {
-    // Handle a worker's fork server first, because it must start before any thread does.
+    // A worker runs this executable as its fork server, which must start before any thread does.
     if env::args_os()
         .nth(1)
         .is_some_and(|argument| argument == worker::FORK_SERVER)
@@ -318,8 +318,8 @@ fn main() -> process::ExitCode {
     });
     // Limit the allocator's arenas, except in simulations, which allocate on all cores.
     if !matches!(muster.command, Command::Sim(_)) {
-        // A master needs a spare arena for the thread that compacts its journal. In a shared arena,
-        // the thread's temporary copy of the state leaves gaps between long-lived allocations.
+        // A master gets more arenas, so that the thread that compacts its journal need not share
+        // one. That thread's temporary copy of the state would fragment a shared arena.
         let is_master = matches!(muster.command, Command::Master(_));
         muster_transport::memory::limit_arenas(if is_master { 32 } else { 8 });
     }

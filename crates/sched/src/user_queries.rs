@@ -28,13 +28,13 @@ const NAMED_MAX: usize = 4;
 /// The user queries that are waiting for replies from children (workers or foremen).
 ///
 /// A `FanOut<T>` tracks queries that were sent to several foremen, and collects the replies as a
-/// list of rows of type `T`. In the frames, the request id is called `ask`.
+/// list of rows of type `T`.
 #[derive(Debug, Default)]
 pub struct UserQueries {
     status: FanOut<StatusRow>,
     files: FanOut<Sentence<Explanation>>,
-    /// Queries about workers. Each row is `(request id, workers)`. The first row holds this
-    /// process's own workers and the user's request id. Each foreman's reply adds a row.
+    /// Each row is a request id (the frames' `ask` field) and some workers. The first row has the
+    /// user's request id and this process's own workers. Each foreman's reply adds a row.
     workers: FanOut<(u64, KnownWorkers)>,
     output_reads: ForwardedRequests,
 }
@@ -92,8 +92,8 @@ impl UserQueries {
         out.extend(recipients.into_iter().map(|link| send_now(link, Status {})));
     }
 
-    /// Asks the foremen below about a file, for the user at `link`. `local_answer` is this process's part of
-    /// the answer.
+    /// Asks the foremen below about a file, for the user at `link`. `local_answer` is this
+    /// process's part of the answer.
     pub fn ask_about_file<E, C>(
         &mut self,
         now: Time,

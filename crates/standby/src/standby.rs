@@ -1,8 +1,10 @@
-//! The state machine of a process that waits to become the primary.
+//! The state machine of a process that waits to become the *primary*, a project's active master.
 //!
-//! The process is a standby, or a restarted primary whose standby may have taken over. It polls the
-//! catalog's record of the primary, and takes over by replacing that record with a
-//! compare-and-swap.
+//! The process is usually a standby, which mirrors the primary's state. A restarted primary also
+//! begins here, because its standby may have taken over meanwhile.
+//!
+//! The catalog, a replicated key-value store, has a record that names the primary. The process
+//! polls that record, and takes over by replacing it with a compare-and-swap.
 
 use muster_proto::catalog::PrimaryRecord;
 use muster_proto::machine::{Deadline, Machine};
@@ -18,7 +20,7 @@ pub struct LocalCopy {
     pub id: CopyId,
     /// The last epoch in the copy's journal. Each start of a master increases the epoch.
     pub epoch: Epoch,
-    /// Identifies the replication session (the mirror), if the copy was received from a primary.
+    /// Identifies the session in which the copy was mirrored from a primary, if it was.
     pub mirror: Option<MirrorId>,
 }
 
@@ -98,8 +100,10 @@ impl Standby {
         // But if the record has a higher epoch than we would start with, the directory was rolled
         // back to an older state and must not be used.
         let is_restarted_primary = record.copy == copy.id && record.epoch <= next_epoch;
+        // The record names the mirror that has all acknowledged work, if there is one.
         let is_in_sync = copy.mirror.is_some() && record.standby == copy.mirror;
         if record.process == self.process {
+            // An earlier compare-and-swap by this process has succeeded.
             self.next_call = NextCall::Pending;
             out.push(StandbyOutput::Promote);
         } else if is_restarted_primary || is_in_sync && wants_take_over {

@@ -1,4 +1,5 @@
-//! Shows the progress in one line: rewritten in place on a terminal, otherwise printed every ten seconds.
+//! Shows a progress line. On a terminal it is rewritten in place. Otherwise a new line is printed
+//! every ten seconds.
 
 use std::io::{self, IsTerminal, Write};
 

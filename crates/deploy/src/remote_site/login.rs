@@ -42,7 +42,7 @@ pub fn apply_to(command: &mut Command) {
     {
         *login_path = merge_paths(login_path, original_path);
     }
-    // Earlier releases did not use a login shell. If a site already exists here, ignore the
+    // An existing site may have been set up by a release that used no login shell. Ignore the
     // profile's values for these variables, so that the site's keys and state are still found.
     if dirs::state().is_ok_and(|state| state.join("foremen").exists()) {
         for name in [
@@ -71,8 +71,8 @@ fn read_login_environment(program: &Path) -> Option<(Variables, ProcessSettings)
     );
     let mut command = Command::new(&shell);
     command.arg("-l");
-    // csh accepts no other option together with `-l`, so it gets the command on standard input. The
-    // command is written there for all shells, in case the profile starts a second shell.
+    // csh does not accept `-c` together with `-l`, so it reads the command from standard input.
+    // Other shells get the command both ways, in case the profile starts a second shell.
     if !shell.ends_with("csh") {
         command.args(["-c", &line]);
     }
@@ -89,9 +89,9 @@ fn read_login_environment(program: &Path) -> Option<(Variables, ProcessSettings)
     environment
 }
 
-/// Adds back the `PATH` directories that the login profile removed, as Debian's `/etc/profile`
-/// does. Directories that the profile prepended stay first. For example, the login path `new:a` and
-/// the original path `old:a` give `new:old:a`.
+/// Adds back the `PATH` directories that a login profile, such as Debian's `/etc/profile`, removed.
+/// Directories that the profile prepended stay first. For example, the login path `new:a` and the
+/// original path `old:a` give `new:old:a`.
 fn merge_paths(login_path: &str, original_path: &str) -> String {
     let (mut merged, original_path) = (
         Vec::from_iter(login_path.split(':')),

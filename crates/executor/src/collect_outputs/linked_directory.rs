@@ -1,6 +1,7 @@
-//! Replaces a symbolic link to a directory with a copy of that directory, if the user would not
-//! receive the link's target. For example, the output `out/latest` may point to `../scratch`, which
-//! is not an output. No link is followed out of the sandbox.
+//! Keeps symbolic links to directories in a task's outputs from arriving broken.
+//!
+//! For example, `out/latest` may point to `../scratch`, which is not an output. The user then
+//! receives a copy of that directory instead of the link. No link is followed out of the sandbox.
 //!
 //! This module also warns about symbolic links that output patterns did not follow.
 

@@ -20,7 +20,7 @@ use super::reserves::ReserveEvent;
 /// recorded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SpoolEvent {
-    /// Records the parent through which a master's tasks arrive.
+    /// The foreman has met a master, whose tasks arrive through this parent.
     Met(MasterId, Peer),
     /// Adds results. They are acknowledged to the children once this record is durable.
     Spooled(Vec<SpooledResult>),
@@ -30,9 +30,9 @@ pub enum SpoolEvent {
     Leased(Peer),
     /// A child holds no leases any more.
     Cleared(Peer),
-    /// Files are retained for this master.
+    /// These files are kept for this master.
     Kept(MasterId, Vec<FileRef>),
-    /// Files are not retained for this master any more.
+    /// These files are no longer kept for this master.
     Freed(MasterId, Vec<Digest>),
     /// A master has connected. Records its epoch, which increases each time the master restarts,
     /// and the random number that identifies its process.

@@ -1,5 +1,5 @@
-//! Handles requests to change the options of unfinished tasks, or to hold or release them. A large
-//! request is applied in batches, one per tick.
+//! Handles requests to change the options of unfinished tasks, to hold them (keep them from
+//! starting), or to release them. A large request is applied in batches, one per tick.
 //!
 //! A task's options are stored in a *template*, which many tasks share. To change the options of
 //! only some tasks, the master makes a changed copy of the template and *moves* those tasks to it.
@@ -103,7 +103,7 @@ pub(crate) fn update_resubmitted(
 /// For example, A is selected, B needs A to succeed, and C only needs B to end (an `Ended`
 /// dependency). Cancelling A ends B and so starts C, which makes C a follower.
 ///
-/// Both lists hold inclusive `(first, last)` ranges.
+/// `selected` and the result are lists of inclusive `(first, last)` ranges.
 fn find_followers(state: &DurableState, selected: &[(TaskId, TaskId)]) -> Vec<(TaskId, TaskId)> {
     let (mut affected, mut followers) = (
         TaskSet::from_iter(selected.iter().copied()),
@@ -214,6 +214,8 @@ impl Update {
             return false;
         }
         changed.submit = self.submit.or(changed.submit);
+        // The moved tasks must still share limits with the unchanged tasks. Without a submit, the
+        // original template is what groups them.
         if changed.submit.is_none() {
             changed.first_template.get_or_insert(old_id);
         }

@@ -1,7 +1,6 @@
 //! Warns of `--output` patterns, such as `*.png`, that have matched no file in any task.
 //!
-//! A pattern may contain placeholders for the task's arguments, as in `{}/*.png`. A submit is a
-//! group of tasks that were submitted together, and so share their patterns.
+//! A pattern may contain placeholders for the task's arguments, as in `{}/*.png`.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -14,7 +13,7 @@ use muster_proto::os_text;
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind};
 use muster_report::escape::escape_control;
 
-/// The patterns of one submit that no outcome has matched yet.
+/// The output patterns of tasks that were submitted together, as long as no file has matched them.
 ///
 /// Create it with [`UnmatchedPatterns::new`], [`add`](UnmatchedPatterns::add) each downloaded
 /// outcome, and call [`warn`](UnmatchedPatterns::warn) at the end.
@@ -39,7 +38,7 @@ struct PendingPattern {
 }
 
 impl UnmatchedPatterns {
-    /// Starts with all of a submit's patterns unmatched.
+    /// Starts with all patterns unmatched.
     pub fn new(outputs: &OutputPatterns) -> UnmatchedPatterns {
         let lists = [(&outputs.on_success, false), (&outputs.on_failure, true)];
         let patterns = lists.into_iter().flat_map(|(texts, is_for_failures)| {
@@ -86,7 +85,7 @@ impl UnmatchedPatterns {
         self.patterns.retain_mut(|pattern| {
             let expanded = fill(&pattern.text);
             let parsed = PathPattern::new(&expanded);
-            // A failure pattern applies only to failed tasks, and others only to successful tasks.
+            // Check that the pattern applies to this outcome. Only a successful task is "done".
             if pattern.is_for_failures != outcome.is_done() {
                 let is_below_limit = pattern.expansions.len() < EXPANSIONS_MAX;
                 pattern.expansions.insert(if is_below_limit {
@@ -117,7 +116,8 @@ impl UnmatchedPatterns {
         }
     }
 
-    /// Whether the pattern applied to some task, and matches nothing in the `--in-place` directory.
+    /// Whether a pattern that matched no returned file deserves a warning. It must have applied to
+    /// some task and, with `--in-place`, must match nothing in the working directory either.
     fn is_unmatched(&self, pattern: &PendingPattern) -> bool {
         let mut steps_left = SEARCH_STEPS_MAX;
         !pattern.expansions.is_empty()

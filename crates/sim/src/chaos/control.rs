@@ -11,9 +11,8 @@ use crate::role_machine::RoleConfig;
 use crate::user::UserAction;
 
 /// Adds random holds, releases and priority changes to each user's script. None of them may affect
-/// a task's result.
+/// a task's result. Also enables the usage ledgers, which account for core time.
 pub(super) fn add_updates(rng: &mut Rng, world: &mut GeneratedWorld) {
-    // Also enable the accounting of core time.
     world.config.has_ledgers = true;
     let duration = world.fault_plan.duration;
     for actor in &mut world.actors {

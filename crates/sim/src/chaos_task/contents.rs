@@ -42,8 +42,8 @@ pub struct Invocation<'a> {
 impl Invocation<'_> {
     /// Collects the command and the files in a run's sandbox.
     pub(super) fn of(run: &SimulatedRun) -> Invocation<'_> {
-        // `made_inputs` are outputs of other tasks. If one arrives only as an archive (`pack`), the
-        // archive counts as the input file.
+        // An input that another task made may arrive only as an archive (`pack`). The archive then
+        // counts as the input file.
         let packed = run
             .made_inputs
             .iter()
@@ -208,8 +208,8 @@ impl WrittenFiles {
     }
 }
 
-/// Returns whether the contents of this output may differ from run to run. `o0` is a task's first
-/// output.
+/// Returns whether an output's contents may differ from run to run. This is true for outputs that
+/// stay at their site, and for a task's first output, which is named `o0`.
 pub fn may_vary(output: &ReturnedFile) -> bool {
     output.location == OutputLocation::Site || output.name.as_str() == "o0"
 }

@@ -1,9 +1,11 @@
-//! Checks that each acknowledged task gets exactly one outcome, from an attempt that really ran,
-//! and does not run again afterwards.
+//! Checks that each task that a master accepted gets exactly one outcome, from an attempt that
+//! really ran, and does not run again afterwards.
 //!
-//! Two things are acknowledged: a master acknowledges a submitted task to its user, and a parent
-//! acknowledges the report of an attempt to its child. A `task_uid` is a number that the test puts
-//! in a task's arguments, to identify the task independently of the master's IDs.
+//! The checker follows two kinds of acknowledgement. A master acknowledges a *task* to the user who
+//! submitted it. A parent acknowledges an *attempt* to the child that reported its result.
+//!
+//! Each simulated task has a unique `task_uid` in its arguments, which identifies it independently
+//! of the master's IDs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,10 +40,10 @@ pub struct OutcomeChecker {
     /// The master may lease such an attempt without knowing that the site has already run it. The
     /// lease is allowed, but the site must not run the attempt again.
     reserve_attempts: BTreeSet<(ActorId, AttemptId)>,
-    /// The result files that masters download, to deliver them to users (`RunResult::travelling`).
+    /// The result files that travel to a master, for delivery to users.
     result_files: BTreeSet<Digest>,
-    /// The outputs that may stay at their sites (`RunResult::staying`). Such a file can also be in
-    /// `result_files`, as part of a checkpoint.
+    /// The outputs that may stay at their sites. Such a file is also in `result_files` if it
+    /// travels as part of a checkpoint.
     site_files: BTreeSet<Digest>,
 }
 
@@ -58,8 +60,8 @@ impl OutcomeChecker {
     /// user.
     pub fn unfinished(&self, book: &TaskBook, master: MasterId) -> Vec<TaskKey> {
         let unfinished = book.tasks_of(master).filter(|(key, entry)| {
-            // No user waits for the outcome of a batch job, or of a task that the master ran to
-            // recompute a lost output.
+            // Outcomes are not delivered for tasks that recompute a lost output, or for tasks that
+            // were submitted through the `sbatch` emulation (`batch_job`).
             let needs_delivery = entry.origin != Origin::Recomputation
                 && entry.description.template.batch_job.is_none();
             entry.outcome.is_none() || needs_delivery && !self.delivered.contains(key)
@@ -135,7 +137,7 @@ impl OutcomeChecker {
                 .actors
                 .master_id_of(*peer)
                 .is_some_and(|master| !facts.book.is_restored(master))
-                // The fetching actor is a user if it has sent submit number 1.
+                // Only users submit, and their first submit has sequence number 1.
                 && self.submits.contains_key(&(*actor, 1))
                 && self.result_files().any(|file| file == digest) =>
             {
@@ -153,8 +155,8 @@ impl OutcomeChecker {
         }
     }
 
-    /// Allows failed runs that are reported to a foreman to run again. In case the host was at
-    /// fault, the foreman may move them to another host under the same attempt number (guarantee
+    /// Marks the failed attempts that are reported to a foreman as rerunnable. The host may have
+    /// been at fault, so the foreman may try another host under the same attempt number (guarantee
     /// S2).
     fn allow_reruns(&mut self, facts: Facts<'_>, receiver: ActorId, frame: &Reports) {
         for report in &frame.reports {

@@ -1,10 +1,12 @@
 //! One-time tokens for workers that share no file system with their foreman, such as cloud
 //! instances. A worker exchanges the token for its credentials.
 //!
-//! The foreman stores the credentials in `POOL/tokens/ID`. `ID` is the digest of a key that is
-//! derived from the token's secret. The first request renames the file to `ID.SENDER`, where
-//! `SENDER` is the digest of the sender's TLS key. That sender can repeat the request, but no other
-//! sender can use the token.
+//! The worker derives a key from the token's secret, and signs its request with that key. The
+//! foreman keeps the credentials in `POOL/tokens/ID`, where `POOL` is the worker pool's directory
+//! and `ID` is the key's digest.
+//!
+//! The first request renames the file to `ID.SENDER`, where `SENDER` is the digest of the sender's
+//! TLS key. That sender can repeat the request, but no other sender can use the token.
 //!
 //! The token also contains a digest of the credentials, so the worker can verify what it receives.
 
@@ -57,7 +59,7 @@ pub fn issue_worker_token(pool: &Path, credentials: &Credentials) -> Result<Toke
 /// Returns `None` unless the request is signed with a token of one of these pools.
 ///
 /// `presented` is the certificate from the TLS handshake. It must match the certificate inside the
-/// request, so that a process that only forwards the request cannot obtain the private key.
+/// request, so that a process that only forwards the request cannot obtain the credentials.
 pub(crate) fn redeem(
     pools: &Path,
     request: &CertificateRequest,

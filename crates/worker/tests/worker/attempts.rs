@@ -1,9 +1,11 @@
 //! Tests of attempts at a four-core worker, from assignment to result.
 //!
-//! `first(n)` is the first attempt at task `n`. `attempt_no(epoch, n)` is attempt `n` in an epoch,
-//! which increases when the master restarts. `template(cores, files)` returns task settings that
-//! request that many cores and the numbered sample inputs. `summarize_reports` returns the pair
-//! (finished attempts, lost attempts).
+//! - `first(n)` is the first attempt at task `n`.
+//! - `attempt_no(epoch, n)` is attempt `n` in an epoch, which increases when the master restarts.
+//! - `template(4, &[1, 2])` describes tasks that need four cores and the sample inputs 1 and 2.
+//! - `summarize_reports` returns the pair (finished attempts, lost attempts).
+//!
+//! The prefix `s1_` refers to a guarantee in `docs/reference/guarantees.md`.
 
 use std::sync::Arc;
 
@@ -42,7 +44,10 @@ fn as_many_run_as_fit_and_the_rest_wait_in_order() {
     harness.assign(link, &template(1, &[]), &tasks);
     let started = harness.take_started();
     assert_eq!(
-        started.iter().map(|(_, tried)| *tried).collect::<Vec<_>>(),
+        started
+            .iter()
+            .map(|(_, attempt)| *attempt)
+            .collect::<Vec<_>>(),
         tasks[..4]
     );
     harness.succeed(started[2].0);
@@ -110,6 +115,7 @@ fn greater_priority_starts_first() {
             }],
         },
     );
+    // Both tasks wait for input 9, and so become ready together.
     harness.finish_fetch(link, 9, FetchResult::Stored);
     assert_eq!(harness.take_started(), [(RunId(1), first(2))]);
 }
@@ -127,7 +133,7 @@ fn a_noop_is_done_when_it_starts_and_runs_nothing() {
         ran,
         tasks
             .iter()
-            .map(|tried| (*tried, Ok(())))
+            .map(|attempt| (*attempt, Ok(())))
             .collect::<Vec<_>>()
     );
     assert_eq!(lost, []);
@@ -228,6 +234,7 @@ fn an_input_is_fetched_three_times_before_the_attempt_is_lost() {
 fn worker_fault_is_reported_as_a_lost_attempt() {
     let (mut harness, link) = Harness::linked();
     harness.assign(link, &template(1, &[]), &[first(1)]);
+    // The run is killed although the worker did not ask for that.
     harness.end_run(RunId(1), KILLED);
     let lost = [(first(1), Loss::WorkerFault)];
     assert_eq!(
@@ -277,7 +284,7 @@ fn concurrency_recovers_gradually_after_a_full_disk() {
         harness.end_run(RunId(run), AttemptEnd::Lost(Loss::NoSpace));
     }
     let mut run = 4;
-    // The concurrency limit rises by one after 16 successes.
+    // The full disk has lowered the concurrency limit to one. It rises by one after 16 successes.
     for _ in 0..15 {
         harness.succeed(RunId(run));
         run += 1;
@@ -368,6 +375,7 @@ fn s1_attempt_waiting_for_disk_space_is_returned_after_a_timeout() {
     harness.end_run(RunId(1), AttemptEnd::Lost(Loss::NoSpace));
     assert_eq!(summarize_reports(&harness.take_frames(link)).1, []);
 
+    // Task 1 runs again, while task 2 has given up its input and waits for space.
     harness.now = harness.now + muster_proto::Span::secs(30);
     harness.tick();
 
@@ -383,6 +391,7 @@ fn an_input_that_finds_the_disk_full_waits_while_a_run_may_free_space() {
     let (mut harness, link) = Harness::linked();
     harness.assign(link, &template(1, &[]), &[first(1)]);
     harness.assign(link, &template(1, &[2]), &[first(2)]);
+    // The usual limit of three tries does not apply while task 1 runs.
     for tries in 1..=9 {
         assert_eq!(harness.fetches.len(), tries);
         harness.finish_fetch(link, 2, FetchResult::DiskFull);
@@ -503,6 +512,7 @@ fn task_is_refused_if_the_worker_lacks_a_feature() {
         template.features = features.split(' ').map(str::to_owned).collect();
         template
     };
+    // The worker's only feature is `matlab`.
     harness.assign(link, &template_with_features("matlab"), &[first(1)]);
     harness.assign(
         link,

@@ -1,9 +1,8 @@
 //! Submits and updates tasks, and queries earlier submits.
 //!
-//! A *submit* is a set of tasks that a user submitted together, and is identified by its *submit
-//! key*. A *task key* identifies a single task, so that submitting the task again does not run it
-//! twice. A *template* holds the settings that tasks share, and a *row* is a task's position in the
-//! submit's parameter table.
+//! A *submit* is a set of tasks that a user submitted together, identified by a `SubmitKey`. It may
+//! take several `Submit` frames. Each frame has a template with the settings that its tasks share,
+//! and a body for each task.
 
 use std::sync::Arc;
 
@@ -26,7 +25,8 @@ use super::{Client, ClientError, TaskRange};
 #[derive(Debug, Default)]
 pub struct NewTasks {
     pub bodies: Vec<TaskBody>,
-    /// The row number and digest of each task. May be empty; see [`Rows`].
+    /// For each task, its row in the submit's parameter table and a digest by which the client
+    /// recognises it later. May be empty; see [`Rows`].
     pub rows: Vec<(u64, u64)>,
     /// If set, the submit starts afresh, and the master stores these opaque bytes with it. See
     /// [`Submit::begins`].
@@ -124,8 +124,8 @@ impl Client {
         Ok(ranges)
     }
 
-    /// Releases the keys of finished tasks. With `includes_delivered`, also releases the keys of
-    /// all delivered tasks.
+    /// Releases the idempotency keys of finished tasks, so that the keys can be used for new tasks.
+    /// With `includes_delivered`, also releases the keys of this user's other delivered tasks.
     pub(crate) async fn release_keys(&self, frame: ReleaseKeys) -> Result<(), ClientError> {
         for tasks in frame.tasks.chunks(BATCH_MAX) {
             let batch = ReleaseKeys {
@@ -137,8 +137,8 @@ impl Client {
         Ok(())
     }
 
-    /// Returns whether the master supports task keys, several templates per submit, and retries
-    /// with changed options.
+    /// Returns whether the master supports idempotency keys for tasks, several templates per
+    /// submit, and retries with changed options.
     pub fn supports_task_keys(&self) -> bool {
         self.identity.version() >= KEYS_VERSION
     }
@@ -259,9 +259,9 @@ impl Client {
         if self.identity.version() >= muster_proto::wire::TENTH_VERSION {
             return Ok(());
         }
-        // Do not reject tasks for these two capabilities. If a worker cannot match directory
-        // patterns, that worker fails the task. Checkpoints work as they did in the master's
-        // release.
+        // Let two capabilities pass even if the master lacks them. Directory patterns are up to the
+        // worker, which fails the task if it cannot match them. Without `SNAPSHOTS`, checkpoints
+        // still work as they did in the master's release.
         let supported = capabilities_of(self.identity.version())
             | Capabilities::DIRECTORY_PATTERNS
             | Capabilities::SNAPSHOTS;
@@ -301,7 +301,8 @@ impl Client {
     }
 }
 
-/// Splits tasks into frames of at most [`BATCH_MAX`] tasks and, with the template, [`BODY_BYTES_MAX`] bytes.
+/// Splits tasks into frames. Each has at most [`BATCH_MAX`] tasks, and at most [`BODY_BYTES_MAX`]
+/// bytes including the template.
 fn split_into_frames(
     template: &Arc<Template>,
     tasks: NewTasks,

@@ -1,8 +1,11 @@
 //! Resolves the input options `--input`, `--unpack`, `--software`, `--url` and `--piece`, and adds
 //! their files to a task's sandbox, the directory in which it runs.
 //!
-//! An option's value is `PATH` or `PATH=NAME`. Paths may contain `=`, so a value can have several
-//! readings, called *splits*. Placeholders are filled from a *row*, the arguments of one task.
+//! An option's value is `PATH` or `PATH=NAME`. Both parts may contain `=`, so a value can have
+//! several *splits*: `a=b` is either the file `a=b`, or the file `a` renamed to `b`.
+//!
+//! A value may contain placeholders such as `{}`. They are filled from a *row*, the arguments of
+//! one task.
 
 use crate::describe::arguments::CommandWord;
 use crate::describe::command_files::normalize;
@@ -108,7 +111,8 @@ impl InputOption {
         Some(word)
     }
 
-    /// Returns the source path if the input is renamed, unpacked or limited to a byte range.
+    /// Returns the source path of an input that is converted on its way to the sandbox: renamed,
+    /// unpacked or limited to a byte range.
     pub(super) fn converted_path(&self, row: &Row) -> Option<String> {
         let shortest = self.splits.last().filter(|_| self.as_word(row).is_none())?;
         shortest.file_path(row)
@@ -137,8 +141,8 @@ impl InputOption {
 
     /// Adds the file, or the files below the directory, to a sandbox.
     ///
-    /// The source path is expanded with `row`. The name is expanded with `sandbox_row`, in which
-    /// file arguments have their sandbox paths.
+    /// The source path is expanded with `row`, and the name with `sandbox_row`. That is the same
+    /// row as the task sees it, for example with `a.txt` in place of `../a.txt`.
     pub(super) fn add_to(
         &self,
         sandbox_files: &mut SandboxFiles,
@@ -326,6 +330,8 @@ impl SplitInput {
         match self.kind {
             InputOptionKind::Path => {
                 let path = &local_path(&text);
+                // A reference, `site:DIGEST:BYTES`, names an earlier output that stayed at its
+                // site.
                 let reference = FileRef::of_reference(&text).filter(|_| self.name.is_some());
                 let find_at_site = || input_files.find_at_site(&text).transpose();
                 if let Some((file, kind)) = reference
@@ -386,6 +392,7 @@ fn add_local(
         return sandbox_files.add_path(input_files, &parse_name(name)?, path);
     }
     sandbox_files.add_path(input_files, &SandboxName::of(text)?.name, path)?;
+    // Let the task open `../a.txt` by that path too, not only as `a.txt`.
     outside_relative_name(text).map_or(Ok(()), |name| {
         sandbox_files.add_path(input_files, &name, path)
     })

@@ -1,7 +1,6 @@
 //! `muster sand filter`: finds pairs of reads (sequenced DNA fragments) that may overlap.
 //!
-//! Two reads may overlap if they share a k-mer, that is, a substring of k bases. The code calls a
-//! k-mer a piece.
+//! Two reads may overlap if they have a piece of k bases in common, called a k-mer.
 
 use std::fs;
 use std::path::PathBuf;

@@ -93,8 +93,8 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
     }
     master.project = master.project.or(record.project.clone());
     let project = match master.master {
-        // Only an address was given. Send a read-only request, because the project's name is
-        // returned along with the reply.
+        // The master was given by its address. Learn the project's name from the reply to an
+        // arbitrary read-only request.
         Some(_) => primary::request(&master.location(), &CopyRequest::ListStandbyHosts)?.0,
         None => master.name()?,
     };
@@ -301,6 +301,7 @@ fn invitations(args: &AddArgs) -> Vec<Invitation> {
         expires_ms: wall_ms() + INVITATION_VALID_MS,
     };
     let standby = Invitation {
+        // Masters belong to the site `home`, wherever they run.
         site: "home".to_owned(),
         name: Some(standby_name(&args.site)),
         ..invitation_for(Role::Master)

@@ -83,6 +83,7 @@ pub(super) fn parse(text: &str) -> Result<Expression, SyntaxError> {
 
 struct Parser<'a> {
     text: &'a str,
+    /// The current byte offset in `text`.
     at: usize,
     /// The number of nested expressions that are being parsed at the current position.
     depth: usize,
@@ -99,7 +100,8 @@ const PRECEDENCE_LEVELS: [&[&str]; 5] = [
     &["+", "-"],
     &["*", "/", "%"],
 ];
-/// The index of the comparisons in `PRECEDENCE_LEVELS`. `not` has the next lower precedence.
+/// The index of the comparisons in `PRECEDENCE_LEVELS`. `not` is parsed just before this level, so
+/// `not a == b` means `not (a == b)`.
 const COMPARISON_LEVEL: usize = 2;
 
 impl Parser<'_> {
