@@ -8,7 +8,7 @@ use muster_proto::machine::Record;
 use muster_proto::wire::{Frame, Header};
 use muster_store::journal::{Journal, Limits};
 
-/// Checks that a frame of any released wire version is either rejected or round-trips through the
+/// Checks that a frame of wire version 1, 8 or 9 is either rejected or round-trips through the
 /// current encoding.
 pub fn frames(input: &[u8]) {
     for version in [1, 8, 9] {
@@ -61,14 +61,15 @@ pub fn journal(input: &[u8]) {
     let (mut journal, _) = open(directory.path()).expect("a new journal");
     for record in &written {
         journal.append(record);
+        // Let the input decide which records share a commit.
         if record.len() % 2 == 0 {
             journal.commit().expect("a commit");
         }
     }
     journal.commit().expect("a commit");
     drop(journal);
-    for corruption in corruptions.as_chunks().0.iter().take(DAMAGES_MAX) {
-        apply(directory.path(), *corruption);
+    for corruption in corruptions.as_chunks().0.iter().take(CORRUPTIONS_MAX) {
+        corrupt_file(directory.path(), *corruption);
     }
 
     let Some((mut journal, mut recovered)) = open(directory.path()) else {
@@ -92,7 +93,7 @@ fn open(directory: &Path) -> Option<(Journal, Vec<Vec<u8>>)> {
 /// Corrupts one file of a journal. `file` selects the file, and `kind` the type of damage. `low`
 /// and `high` form the byte offset. `value` is the length of the damaged range, or the bits to
 /// flip.
-fn apply(directory: &Path, [file, kind, low, high, value]: [u8; 5]) {
+fn corrupt_file(directory: &Path, [file, kind, low, high, value]: [u8; 5]) {
     let entries = fs::read_dir(directory).expect("a directory");
     let mut paths: Vec<_> = entries
         .map(|entry| entry.expect("an entry").path())
@@ -116,4 +117,4 @@ fn apply(directory: &Path, [file, kind, low, high, value]: [u8; 5]) {
 }
 
 const RECORDS_MAX: usize = 16;
-const DAMAGES_MAX: usize = 4;
+const CORRUPTIONS_MAX: usize = 4;

@@ -1,6 +1,6 @@
 //! Tests masters that lose tasks, because they are restored from an older copy or their project is
 //! recreated. A task number must never be mistaken for a different task (guarantee M11), and a lost
-//! task must never count as a success (guarantee M12).
+//! task must never count as a success (guarantee M12). MU0319 is the error code for a lost task.
 //!
 //! An interrupted workflow leaves tasks at the master. When the workflow is started again, it
 //! normally *adopts* those tasks instead of submitting them a second time.
@@ -44,6 +44,7 @@ fn repeated_restores_never_return_an_old_tasks_result() {
     }
     // Of the four tasks, only the one submitted after the second restore still exists.
     for lost in &task_numbers[..3] {
+        // The numbers still fit in an `i32` after the restores.
         assert!(lost.parse::<i32>().is_ok());
         assert_lost(&fixture, &format!("wait --project p {lost}"));
     }
@@ -82,6 +83,7 @@ fn commands_report_the_tasks_that_a_restore_has_lost() {
                 .stderr
                 .contains("lost tasks 2-3")
         );
+        // Once the lost tasks are discarded, `all` no longer includes them.
         fixture
             .run("wait --project p --discard last", SOON)
             .ended_with(0);
@@ -105,14 +107,14 @@ fn recreated_project_reports_former_tasks_as_lost() {
     submit(&fixture, "echo old");
     let waiting = Running::start(fixture.muster("run --on p --joblog log echo old"));
     until_true("the run has submitted its task", SOON, || submitted() == 2);
-    // If the master died before acknowledging the task of `muster run`, that command would submit
-    // it again. The status above does not prove the acknowledgement. Submits are acknowledged in
-    // order, so a later submit that succeeds does prove it.
+    // Make sure that the master has acknowledged the run's task, which `muster run` would otherwise
+    // resubmit after the kill. Submits are acknowledged in order, so one more submit is enough.
     submit(&fixture, "echo later");
     master.kill();
     fs::remove_dir_all(master.state_dir().join("journal")).expect("the project is deleted");
     fs::remove_file(master.state_dir().join("events.jsonl")).expect("the project is deleted");
     master.start();
+    // The new project reuses the numbers 1 and 2. Its task 2 even has the same command as the run.
     run_on_other_computer(
         &fixture,
         &format!("submit --master {address} echo ::: new old"),
@@ -241,6 +243,7 @@ fn former_tasks_of_a_project_are_reported_after_a_new_submit() {
         &fixture,
         &format!("submit --master {} echo ::: c d", master.address()),
     );
+    // On this computer, 3 still means the former `sbatch` job, not the new project's task 3.
     assert_lost(&fixture, "wait --project p 3");
     let all = fixture.run("wait --project p all", LONG).ended_with(0);
     assert!(all.stderr.contains("tasks 1-2 of the former"), "{all:?}");

@@ -24,7 +24,7 @@ use table::{CellFunction, Values, WavefrontTable};
 /// The options of a wavefront computation.
 #[derive(Debug)]
 pub struct WavefrontOptions {
-    /// The program that computes a cell.
+    /// The function that computes a cell, as the name or path of a program.
     pub function: String,
     /// The number of columns.
     pub width: usize,
@@ -64,6 +64,8 @@ pub fn run(options: &WavefrontOptions, reporter: &dyn Reporter) -> Result<ExitCo
         let table = WavefrontTable::of_files(size)?;
         return compute(options, reporter, program, table, None);
     };
+    // `None` means standard output. If only `output` is set, results go to `OUTPUT.lines`, so that
+    // the run can be resumed.
     let results = match (&options.results, &options.output) {
         (Some(results), _) if results == Path::new("-") => None,
         (Some(results), _) => Some(results.clone()),
@@ -113,6 +115,7 @@ struct Run<'a> {
     initially_known: usize,
     /// Tracks which cells are known and which block can be computed next.
     wavefront: Wavefront,
+    /// Executes blocks, locally or on workers.
     blocks: Blocks,
     table: WavefrontTable,
     results: Option<ResultWriter>,

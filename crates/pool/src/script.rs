@@ -10,7 +10,8 @@ use crate::{BatchSystem, Definition, Job};
 /// The shell script in a job's directory that exports the foreman's environment.
 pub const ENVIRONMENT_FILE: &str = "environment";
 
-/// The names and paths that a job script uses, as seen from the job's host.
+/// The names and paths that a job script uses. All paths except `directory` are as the job's host
+/// sees them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct JobFiles {
     /// The name of the job and its worker.
@@ -44,9 +45,9 @@ pub fn job_script(definition: &Definition, job: &Job, files: &JobFiles) -> Strin
     };
     let mut script = "#!/bin/sh\n".to_owned() + &definition.system.script_start(definition, files);
     if definition.system.exported_names(definition).is_some() {
-        // Check that the file is readable, because an HTCondor job may run on a host without it.
-        // `--login` means that the script has already loaded the file and then re-executed itself
-        // in a login shell.
+        // Load the environment file if it is readable; an HTCondor job's host may lack it. Skip
+        // this if the argument is `--login`, which means that the script has already loaded the
+        // file and then re-executed itself in a login shell.
         let file = quote(&format!("{}/{ENVIRONMENT_FILE}", files.directory));
         script += &format!("if [ \"${{1-}}\" != --login ] && [ -r {file} ]; then . {file}; fi\n");
     }
@@ -208,8 +209,8 @@ fn size_options(definition: &Definition, job: &Job) -> Vec<String> {
     let reports_grant = definition.system.reports_grant();
     let mut options = Vec::new();
     if reports_grant {
-        // `--requested=CORES,MEMORY_MIB,GPUS` tells the worker what the job asked for. The user's
-        // own submit options (`user_shape`) count too.
+        // `--requested=CORES,MEMORY_MIB,GPUS` tells the worker what the job asked for. That
+        // includes what the user requested through raw batch system options (`user_shape`).
         let stated_cores = if definition.has_whole_nodes() {
             0
         } else {

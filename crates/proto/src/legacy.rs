@@ -1,14 +1,12 @@
 //! The formats of earlier releases, and their conversions to and from the current types.
 //!
-//! Earlier releases speak wire version 1 or a version from 8 on. Versions 2 to 7 were never
-//! released. From version 9 on, fields carry tags, so a reader can skip fields that it does not
-//! know. Version 9 therefore uses the current types, with a few conversions in `v9` and
-//! `sentences`.
+//! - Wire versions 1 and 8 encode fields without tags, so they need their own, legacy types.
+//! - Versions 2 to 7 were never released.
+//! - From version 9 on, fields carry tags, so a reader can skip fields that it does not know. These
+//!   versions use the current types, with a few conversions in `v9`, `v11` and `sentences`.
 //!
-//! Versions 1 and 8 have no tags, and need the legacy types in the other modules. These types also
-//! read journal records up to schema 7, where a schema is the version of one record's format. Each
-//! schema only appended enum variants, so the types for the last schema can read all earlier
-//! schemas too.
+//! Journal records have their own format versions, called schemas. The legacy types also read
+//! schemas up to 7. One set of types suffices, because each schema only appended enum variants.
 //!
 //! The legacy types must not change. They reuse current types only where the encoding is unchanged,
 //! for example for paths, resources and failures. Golden-file tests check those encodings.

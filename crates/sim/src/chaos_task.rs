@@ -34,12 +34,12 @@ pub struct ChaosTask {
     /// The number of steps after which a run saves its state and exits with status 85, which
     /// requests a restart from the checkpoint.
     pub steps_per_run: u64,
-    /// Probability that a run exits with status 85 without saving anything, per thousand.
+    /// Probability that a run stalls (exits with status 85 without saving anything), per thousand.
     pub stall_permille: u64,
     pub on_signal: OnSignal,
     pub quirk: Quirk,
-    /// If set, the task's first output and its outputs that stay at the site have different
-    /// contents in each run.
+    /// Whether the task is nondeterministic, so that each run writes other bytes. This affects the
+    /// first output, and all outputs that stay at the site.
     pub has_other_bytes: bool,
 }
 
@@ -109,8 +109,8 @@ impl ChaosTask {
         }
     }
 
-    /// Removes the task's quirk and its exits without progress, and limits its memory use to 400
-    /// MiB. Leaves `failure_permille` unchanged.
+    /// Removes the task's quirk and its stalls, and limits its memory use to 400 MiB. Leaves
+    /// `failure_permille` unchanged.
     pub fn make_reliable(&mut self) {
         (self.quirk, self.stall_permille) = (Quirk::None, 0);
         self.memory_bytes = self.memory_bytes.min(400 << 20);

@@ -43,8 +43,7 @@ struct EntryState {
     /// The user ID and group ID.
     owner: (u32, u32),
     inode: u64,
-    /// The number of hard links.
-    names: u64,
+    hard_link_count: u64,
     bytes: u64,
     /// The modification time, as seconds and nanoseconds.
     mtime: (i64, i64),
@@ -167,32 +166,32 @@ impl ProtectedTree {
             last_access: old,
             last_modification: old,
         };
-        for path in self.names() {
+        for path in self.paths() {
             rustix::fs::utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)
                 .expect("the timestamps are set");
         }
     }
 
     /// Returns all paths, including the root.
-    fn names(&self) -> Vec<PathBuf> {
-        let mut names = vec![self.root.clone()];
+    fn paths(&self) -> Vec<PathBuf> {
+        let mut paths = vec![self.root.clone()];
         let mut next_index = 0;
-        while next_index < names.len() {
+        while next_index < paths.len() {
             let is_dir =
-                fs::symlink_metadata(&names[next_index]).is_ok_and(|metadata| metadata.is_dir());
+                fs::symlink_metadata(&paths[next_index]).is_ok_and(|metadata| metadata.is_dir());
             if is_dir {
-                let entries = fs::read_dir(&names[next_index]).expect("a directory");
-                let paths = entries.map(|entry| entry.expect("an entry").path());
-                names.extend(paths.collect::<Vec<_>>());
+                let entries = fs::read_dir(&paths[next_index]).expect("a directory");
+                let children = entries.map(|entry| entry.expect("an entry").path());
+                paths.extend(children.collect::<Vec<_>>());
             }
             next_index += 1;
         }
-        names
+        paths
     }
 
     fn snapshot(&self) -> BTreeMap<PathBuf, EntryState> {
-        let names = self.names().into_iter();
-        names
+        let paths = self.paths().into_iter();
+        paths
             .map(|path| (path.clone(), read_entry_state(&path)))
             .collect()
     }
@@ -214,7 +213,7 @@ fn read_entry_state(path: &Path) -> EntryState {
         mode: metadata.mode(),
         owner: (metadata.uid(), metadata.gid()),
         inode: metadata.ino(),
-        names: metadata.nlink(),
+        hard_link_count: metadata.nlink(),
         bytes: metadata.size(),
         mtime: (metadata.mtime(), metadata.mtime_nsec()),
         device: metadata.rdev(),

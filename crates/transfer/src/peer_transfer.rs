@@ -45,7 +45,7 @@ pub struct SitePeers {
 struct State {
     /// The listening port. It is `None` until first needed, and 0 if listening has failed.
     port: Option<u16>,
-    /// Tasks that accept connections.
+    /// The async tasks that accept connections.
     tasks: Tasks,
     /// Consecutive failures to connect.
     failures: u32,
@@ -159,7 +159,8 @@ impl SitePeers {
     }
 }
 
-/// Asks the parent which other workers have the file `digest`.
+/// Asks the parent which other workers have the file `digest`. Also announces the `port` on which
+/// this worker serves files, or 0 if it serves none.
 async fn ask_parent(
     parent: &Link,
     digest: Digest,
@@ -242,12 +243,12 @@ mod tests {
     async fn serves_only_bulk_connections_from_same_site_workers() {
         let authority = Authority::ephemeral().expect("an authority");
         let dir = tempfile::tempdir().expect("a directory");
-        let first = worker(&authority, "w1", dir.path());
-        let port = first
+        let server = worker(&authority, "w1", dir.path());
+        let port = server
             .open_listener(LOCALHOST)
             .expect("peer transfers are not paused");
         assert_eq!(
-            first.open_listener(LOCALHOST),
+            server.open_listener(LOCALHOST),
             Some(port),
             "the listener is reused"
         );
@@ -291,13 +292,13 @@ mod tests {
     async fn three_consecutive_failures_pause_peer_transfers() {
         let authority = Authority::ephemeral().expect("an authority");
         let dir = tempfile::tempdir().expect("a directory");
-        let (first, second) = (
+        let (server, client) = (
             worker(&authority, "w1", dir.path()),
             worker(&authority, "w2", dir.path()),
         );
         let address = SocketAddr::new(
             LOCALHOST,
-            first
+            server
                 .open_listener(LOCALHOST)
                 .expect("peer transfers are not paused"),
         );
@@ -307,11 +308,12 @@ mod tests {
         };
         // Only `w1` listens at the address, so `w3` fails. The success resets the failure count.
         for name in ["w3", "w3", "w1", "w3", "w3"] {
-            let connected = second.connect(&site_peer(name)).await;
+            let connected = client.connect(&site_peer(name)).await;
             assert_eq!(connected.is_some(), name == "w1", "{name}");
-            assert!(second.open_listener(LOCALHOST).is_some());
+            assert!(client.open_listener(LOCALHOST).is_some());
         }
-        assert!(second.connect(&site_peer("w3")).await.is_none());
-        assert_eq!(second.open_listener(LOCALHOST), None);
+        // The third failure in a row starts the pause, during which `open_listener` returns `None`.
+        assert!(client.connect(&site_peer("w3")).await.is_none());
+        assert_eq!(client.open_listener(LOCALHOST), None);
     }
 }

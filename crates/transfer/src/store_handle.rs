@@ -4,10 +4,11 @@
 //! The store thread performs lookups, small writes and removals in request order. A lookup
 //! therefore never finds a file that an earlier request is about to remove.
 //!
-//! Large files are received and sent on other threads, but a removal still cannot hit a file that
-//! is arriving. A removal requested before the fetch has finished by then, because each fetch
-//! starts with a lookup on the store thread. A removal requested during the fetch is postponed by
-//! the fetch queue until the fetch has ended.
+//! Large files are received and sent on other threads, but a file is still never removed while it
+//! is being fetched:
+//!
+//! - Each fetch starts with a lookup on the store thread, and so waits for all earlier removals.
+//! - If a removal is requested during a fetch, the fetch queue postpones it until the fetch ends.
 
 mod jobs;
 
@@ -54,7 +55,7 @@ pub struct StoreHandle {
     url_sources: Arc<UrlSources>,
     /// Whether large files are downloaded from their source URLs.
     uses_url_sources: bool,
-    /// A local source of files, such as a site's datasets, that is tried before any peer.
+    /// This process's own source of files, such as a site's datasets. It is tried before any peer.
     own_source: Option<Arc<dyn LocalSource>>,
 }
 
@@ -272,7 +273,7 @@ impl StoreHandle {
         lock(&self.incoming_parts).get(&digest)?.upgrade()
     }
 
-    /// Publishes a large file once all its parts have arrived.
+    /// Publishes a large file, making it visible in the store, once all its parts have arrived.
     ///
     /// # Errors
     /// See [`ContentStore::publish`].
@@ -289,8 +290,8 @@ impl StoreHandle {
                 store
                     .ensure_verified(digest, FileUse::Data)
                     .inspect_err(|_| {
-                        // The file was modified while it arrived, so `verify` removes it. If that
-                        // fails, the next use detects the damage.
+                        // The file was modified while it arrived. `verify` deletes a corrupt file.
+                        // If the deletion fails, the file's next use detects the damage.
                         let _ = store.verify(digest);
                     })
             });
@@ -299,8 +300,8 @@ impl StoreHandle {
         Ok(())
     }
 
-    /// Removes a partial file after a disk error, to free its space. The file is also unreliable,
-    /// because a file server may have lost parts that we recorded as written.
+    /// Removes a partial file after a disk error, to free its space. Resuming it would be unsafe
+    /// anyway, because a network file system may have lost parts that we recorded as written.
     pub(super) async fn discard_parts(&self, digest: Digest) {
         lock(&self.incoming_parts).remove(&digest);
         let store = Arc::clone(&self.store);
@@ -474,8 +475,8 @@ impl StoreHandle {
         Ok(opened.await?.into_inner())
     }
 
-    /// Queues the removal of files without waiting. Missing files are ignored. Returns `digests` if
-    /// the queue is full.
+    /// Asks the store thread to forget (remove) files, without waiting. Missing files are ignored.
+    /// Returns `digests` if the thread's queue is full.
     pub fn try_forget(&self, digests: Vec<Digest>) -> Result<(), Vec<Digest>> {
         match self.jobs.try_send(Job::Forget(digests)) {
             Err(mpsc::error::TrySendError::Full(Job::Forget(digests))) => Err(digests),

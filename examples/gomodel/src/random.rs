@@ -1,7 +1,7 @@
 //! Random numbers: xoshiro256++ seeded by SplitMix64, with Box-Muller normal deviates.
 //!
-//! Sources: Blackman and Vigna, ACM Trans. Math. Softw. 47:36 (2021); Steele, Lea and Flood, OOPSLA 2014; Box and
-//! Muller, Ann. Math. Stat. 29:610 (1958).
+//! Sources: Blackman and Vigna, ACM Trans. Math. Softw. 47:36 (2021); Steele, Lea and Flood,
+//! OOPSLA 2014; Box and Muller, Ann. Math. Stat. 29:610 (1958).
 
 use std::f64::consts::TAU;
 
@@ -9,6 +9,7 @@ use std::f64::consts::TAU;
 #[derive(Debug, Clone)]
 pub struct Random {
     words: [u64; 4],
+    /// Box-Muller yields two deviates at a time. The spare one is kept for the next call.
     spare: Option<f64>,
 }
 

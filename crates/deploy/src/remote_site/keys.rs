@@ -1,9 +1,8 @@
 //! Selects the key directory on the remote side of `muster site add`.
 //!
 //! One Unix account may host several sites as well as its own projects, so each site normally gets
-//! a key directory separate from the account's. `SiteKeys::find` looks for such a directory on
-//! disk. `site_keys::selected` returns the directory that this process uses, or `None` if it uses
-//! the account's keys.
+//! a key directory separate from the account's. Once this process has selected a site's keys,
+//! `dirs::keys` returns the site's directory instead of the account's.
 
 use muster_frontend::records::dirs;
 use muster_frontend::records::site_keys::{self, SiteDescription, SiteKeys};
@@ -37,7 +36,8 @@ pub fn select(site: &Site) -> Result<(), CommandError> {
 pub fn check_name(site: &Site) -> Result<(), CommandError> {
     let master_dir = dirs::state()?.join("masters").join(&site.name);
     let is_new = site_keys::selected().is_some() && SiteKeys::find(&site.name).is_none();
-    // The certificate shows that the project's own foreman already uses the site's directory.
+    // A new site has no certificate (`identity.pem`) yet. If there is one, the project's own
+    // foreman already uses the site's directory.
     if is_new && master_dir.exists() && site.state_dir.join("identity.pem").exists() {
         return Err(SiteError::Failed(format!("this account has its own project {}, whose site has the same name: choose another name for the site", site.name)).into());
     }

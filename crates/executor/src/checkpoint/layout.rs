@@ -55,7 +55,7 @@ struct Reader<'a> {
     staged: &'a StagedFiles,
     /// The names of the declared outputs, which may contain wildcards.
     patterns: Vec<PathPattern>,
-    /// Whether to also save new files that are not declared as outputs.
+    /// Whether to save all new files, even if they are not declared as outputs.
     saves_undeclared: bool,
     /// The targets of the saved symbolic links.
     link_targets: BTreeSet<RelPath>,
@@ -66,12 +66,13 @@ struct Reader<'a> {
     /// The first name seen for each (device, inode), to detect hard links.
     inodes: HashMap<(u64, u64), RelPath>,
     layout: Layout,
+    /// The files that must be saved although they are not declared as outputs.
     undeclared: Vec<RelPath>,
 }
 
 impl Layout {
-    /// Reads the layout of the task's working directory, given as the descriptor `work_dir` and as its
-    /// `path`. Call this before collecting outputs.
+    /// Reads the layout of the task's working directory, given as the descriptor `work_dir` and as
+    /// its `path`. Call this before collecting outputs.
     ///
     /// Also returns the files that the snapshot needs although they are not declared as outputs:
     /// changed inputs and the targets of symbolic links. If the task has deleted an input, all new
@@ -127,8 +128,8 @@ impl Layout {
             let (dir, file_name) = open_parent(work_dir, name)?;
             entry.restore(work_dir, dir.as_fd(), &file_name)?;
         }
-        // Directories come last, because they may be read-only and because creating an entry
-        // changes their modification time.
+        // Set the directories' modes and times last. A read-only mode would prevent creating the
+        // entries, and creating an entry changes the directory's modification time.
         for (name, entry) in self.entries.iter().rev() {
             if let Entry::Directory { mode, modified_ns } = entry {
                 let dir = open_path(work_dir, &name.as_bytes())?;
@@ -239,7 +240,8 @@ impl Reader<'_> {
             let target = rustix::fs::readlinkat(dir, file_name, Vec::new())
                 .ok()?
                 .into_bytes();
-            // Make absolute targets relative, because the next sandbox has a different path.
+            // Make an absolute target inside the sandbox relative, because the next sandbox has a
+            // different path.
             let relative_target = target.strip_prefix(&self.work_dir_prefix[..]);
             let relative_target = relative_target
                 .map(|rest| [&b"../".repeat(name.parts().count() - 1), rest].concat());

@@ -157,7 +157,7 @@ impl PathPattern {
                         next_states,
                     ));
                 } else if kind == FileType::Symlink
-                    && self.matches_explicit_component(&states, entry.to_bytes())
+                    && self.matches_single_level(&states, entry.to_bytes())
                 {
                     visit_link([&prefix, entry.to_bytes()].concat());
                 }
@@ -173,7 +173,7 @@ impl PathPattern {
     }
 
     /// Returns whether a component other than `**` matches `name` in one of `states`.
-    fn matches_explicit_component(&self, states: &[usize], name: &[u8]) -> bool {
+    fn matches_single_level(&self, states: &[usize], name: &[u8]) -> bool {
         let is_single_level = |state: &usize| {
             self.components
                 .get(*state)
@@ -274,6 +274,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir_all(dir.path().join("a/".repeat(60))).unwrap();
         std::os::unix::fs::symlink(".", dir.path().join("loop")).unwrap();
+        // A backtracking search would try every way to match 20 of the 60 nested `a` directories.
         let pattern = PathPattern::new(&("**/a/".repeat(20) + "b"));
         assert!(pattern.matches_nothing_in(dir.path(), &mut 5_000));
         let result = pattern.search_directory(dir.path(), &mut 100, |_| ControlFlow::Continue(()));

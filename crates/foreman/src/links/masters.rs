@@ -102,8 +102,8 @@ pub(crate) fn set_drains(
     links.masters.entry(master).or_default().drains = Some(drains);
 }
 
-/// Handles the start or end of a drain: schedules a check for leases that no child can run, and
-/// lets parents retry the tasks that the site has refused.
+/// Handles the start or end of a drain: schedules a check for stranded leases, which no child can
+/// run, and lets parents retry the tasks that the site has refused.
 pub(crate) fn note_changed_drains(leases: &mut SiteLeases, parents: &mut ParentLinks) {
     leases.may_have_stranded = true;
     parents.withdraw_refusals();

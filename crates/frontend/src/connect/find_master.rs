@@ -9,8 +9,8 @@
 //! 4. the external addresses, separated by commas
 //! 5. the addresses that the master is configured to advertise, if any
 //!
-//! A *federation* is all processes whose certificates come from one authority. A host that has
-//! *joined* one with an invitation token can also use the addresses from that token; see `joined`.
+//! This host may have *joined* a federation (the processes that share one certificate authority)
+//! with an invitation token. The addresses in that token are then searched too; see `joined`.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -115,7 +115,7 @@ impl MasterLocation {
         runs.into_iter().find(|run| run.name == name)
     }
 
-    /// Returns the project, unless the master is given by address.
+    /// Returns the given or default project. Returns `None` if only an address was given.
     pub fn project_name(&self) -> Option<String> {
         match (&self.address, &self.project) {
             (_, Some(project)) => Some(project.clone()),
@@ -193,8 +193,8 @@ impl MasterLocation {
             .catalog
             .clone()
             .or_else(|| joined::catalog(self.keys.as_deref()));
-        // Skip the catalog if the master uses different keys, which the catalog would reject. A
-        // master embedded in a program may do so.
+        // Skip the catalog if the client connects with other keys than the user's (see
+        // `keys_of_master`), because the catalog would reject those keys.
         Relocation::from_catalog(
             catalog
                 .filter(|_| self.keys_of_master() == self.keys)
@@ -306,7 +306,7 @@ pub(crate) fn local_keys_of(project: &str, keys: Option<&Path>) -> Option<PathBu
     (master.federation() == Keys::open(&local).ok()?.federation()).then_some(local)
 }
 
-/// Looks up the address of a project's master in the catalog; `None` if the catalog does not know one.
+/// Looks up the address of a project's master in the catalog; `None` if it is not listed.
 ///
 /// # Errors
 /// Fails if no replica answers, or the replicas elect no leader in time.
@@ -647,6 +647,7 @@ mod tests {
         ] {
             assert_eq!(find(registered, "node7"), Ok(here), "{registered}");
         }
+        // `localhost` plays the other host, because that name can be resolved.
         assert_eq!(find("0.0.0.0:9123\nlocalhost\n", "node7"), Ok(here));
         let error = find("127.0.0.1:9123\nnode7\n", "node8")
             .expect_err("another host's loopback address is unreachable");

@@ -24,8 +24,9 @@ pub struct NewTask {
     pub command: Vec<String>,
     pub inputs: Vec<NewInput>,
     pub outputs: Vec<NewOutput>,
-    /// The tasks to wait for, as ranges `first..=last` of their numbers in the queue. As a special
-    /// case, `first == 0` means that `last` is a task's id at the master.
+    /// The tasks to wait for, as ranges `first..=last` of the numbers that the application's queue
+    /// gave them. To name one task by its id at the master instead, set `first` to 0 and `last` to
+    /// that id.
     pub dependencies: Vec<Dependency>,
     /// Application data that is returned with the outcome, even to a restarted process.
     pub note: Option<String>,
@@ -112,6 +113,7 @@ pub(super) fn parse_outputs(
             path,
             required: need != OutputNeed::Optional && when == ReturnWhen::Always,
         };
+        // Some patterns are declared differently, for the sake of older workers.
         if is_pattern(name.as_str()) && template.in_place.is_none() {
             need = declared_need(name.as_str());
         }

@@ -31,8 +31,8 @@ pub async fn find_blocked(client: &Client) -> Vec<([TaskId; 2], String)> {
         .collect()
 }
 
-/// Prints why tasks are blocked, once per reason. `task_name` returns a task's display name, or `None`
-/// if the caller is not waiting for that task.
+/// Prints why tasks are blocked, once per reason. `task_name` returns a task's display name, or
+/// `None` if the caller is not waiting for that task.
 pub async fn watch_blocked(
     client: &Client,
     is_waiting: &(dyn Fn() -> bool + Sync),
@@ -56,8 +56,8 @@ pub async fn watch_blocked(
     }
 }
 
-/// Polls the master's status and prints each problem once. A problem that keeps tasks from starting
-/// is printed immediately. Other problems are printed only if they persist.
+/// Polls the master's status and prints each problem once. An obstacle, which keeps tasks from
+/// starting, is printed immediately. Other problems are printed only if they persist.
 ///
 /// Large federations are polled less often, because the cost of a status grows with the number of
 /// workers.
@@ -72,8 +72,7 @@ pub async fn watch_problems(
         if is_waiting()
             && let Ok(status) = client.status().await
         {
-            // `below` is the number of workers at a site.
-            // More exactly, it counts the children of the site's foreman, which may be foremen too.
+            // `below` counts the workers and nested foremen directly below a site's foreman.
             let workers: u64 = status.sites.iter().map(|site| site.below).sum();
             interval = if workers + status.links.len() as u64 > FAST_POLL_WORKERS_MAX {
                 2 * STATUS_INTERVAL
@@ -127,5 +126,7 @@ const STATUSES_BEFORE_REPORT: u32 = 5;
 const BLOCKED_INTERVAL: Duration = Duration::from_secs(5);
 const STATUS_INTERVAL: Duration = Duration::from_secs(2);
 const FAST_POLL_WORKERS_MAX: u64 = 100;
+/// The maximum number of messages that `watch_blocked` prints.
 const REASONS_MAX: usize = 20;
+/// The maximum number of messages that `watch_problems` prints.
 const NOTES_MAX: usize = 100;

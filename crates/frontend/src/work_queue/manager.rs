@@ -62,10 +62,11 @@ pub struct Manager {
     next_id: u64,
     /// Detects inputs that the application was still writing when it submitted their task.
     open_inputs: OpenInputs,
-    /// Copies small inputs, so that the application may change them after `submit`.
+    /// Fixes the contents of inputs at `submit`, so that the application may then change the files.
     fixed_inputs: FixedInputs,
     /// The channel to which the queue redirects the outcomes of this manager's tasks.
     outcome_channel: (Sender<EndedTask>, Receiver<EndedTask>),
+    /// The number of outcomes taken from `outcome_channel`.
     received_count: u64,
 }
 
@@ -174,7 +175,7 @@ impl Manager {
         let template = self.listener.queue.share_template(template)?;
         self.open_inputs.add(&spec);
         let result = spec.translate().and_then(|(mut task, watched)| {
-            let must_wait = self.fixed_inputs.capture(wall_ms(), &mut task.inputs);
+            let must_wait_for_upload = self.fixed_inputs.capture(wall_ms(), &mut task.inputs);
             let ready = ReadyTask {
                 template,
                 task,
@@ -186,7 +187,7 @@ impl Manager {
                     entry.stage = Stage::Sent {
                         number: self.send(id, ready)?,
                     };
-                    if must_wait {
+                    if must_wait_for_upload {
                         self.listener.queue.request(QueueRequest::Flush)?;
                     }
                 }
@@ -206,7 +207,8 @@ impl Manager {
         Ok((id, allocated))
     }
 
-    /// Adds a task that could not be submitted, so that a wait returns it with the reason. Returns its id.
+    /// Adds a task that could not be submitted, so that a wait returns it with the reason. Returns
+    /// the task's id.
     pub fn add_refused(&mut self, spec: &TaskSpec, error: &CallError) -> u64 {
         let id = self.add(self.entry_of(spec));
         self.record_report(id, TaskReport::not_submitted(error));
@@ -259,7 +261,7 @@ impl Manager {
         self.send_held_tasks(category);
     }
 
-    /// Changes how workers reach the master. Fails once a task has been submitted.
+    /// Restarts the master to change how workers reach it. Fails once a task has been submitted.
     pub fn restart(&mut self, change: ListenerChange) -> Result<(), CallError> {
         if self
             .categories

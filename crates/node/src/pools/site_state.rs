@@ -27,7 +27,7 @@ pub struct SiteLoad {
     waiting: Vec<WaitingTasks>,
     /// Hosts that have been taken out of service, and that new jobs must avoid.
     drained_hosts: BTreeSet<String>,
-    /// Examples of recently started workers: each job's name, and what its worker offered.
+    /// The limits of some recently started workers, each with the name of the worker's batch job.
     worker_limits: Vec<(String, WorkerLimits)>,
     /// Each pool's settings and latest state, keyed by pool name.
     pools: BTreeMap<String, (Definition, Pool)>,
@@ -35,6 +35,7 @@ pub struct SiteLoad {
     pub jobs_max: Option<u32>,
     /// Whether the site has used up its core-hour budget.
     is_budget_spent: bool,
+    /// The pace at which the pools' threads poll.
     pub(super) pace: Arc<super::pace::Pace>,
 }
 
@@ -60,6 +61,7 @@ impl SiteLoad {
         let is_fresh = (self.report_age.as_ref())
             .is_some_and(|clock| clock.now().since(Time(0)) < REPORT_MAX_AGE);
         if !is_fresh {
+            // Without reports, a job's worker may connect and leave unnoticed.
             pool.jobs
                 .values_mut()
                 .for_each(|job| job.was_unobserved = true);
@@ -76,8 +78,10 @@ impl SiteLoad {
         // Subtract the tasks that the jobs of other pools will run.
         let mut waiting = self.waiting.clone();
         let other_pools = self.pools.iter();
-        for (_, (other, other_jobs)) in other_pools.filter(|(name, _)| **name != definition.name) {
-            other_jobs.subtract_covered_tasks(now, other, &mut waiting);
+        for (_, (other_definition, other_pool)) in
+            other_pools.filter(|(name, _)| **name != definition.name)
+        {
+            other_pool.subtract_covered_tasks(now, other_definition, &mut waiting);
         }
         let other_pools = self.pools.iter();
         let other_pools = other_pools.filter(|(name, _)| **name != definition.name);
@@ -145,7 +149,7 @@ impl SiteLoad {
         Pools {
             pools: pools.collect(),
             limits: self.limits(),
-            // The core time and GPU time allocated to each pool's jobs so far.
+            // The core time and GPU time that each pool's jobs have cost so far, used or not.
             paid: self
                 .batch_pools()
                 .map(|(definition, pool)| (definition.id.clone(), pool.paid))
@@ -178,7 +182,7 @@ impl SiteLoad {
         }
     }
 
-    /// Returns the pools whose jobs are charged for, that is, all but local and SSH pools.
+    /// Returns the pools that submit batch jobs, that is, all but local and SSH pools.
     fn batch_pools(&self) -> impl Iterator<Item = &(Definition, Pool)> {
         let pools = self.pools.values().take(POOLS_MAX);
         pools.filter(|(definition, _)| {

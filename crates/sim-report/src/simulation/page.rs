@@ -197,6 +197,7 @@ mod tests {
         report.links[0].upper = "\" onload=\"x".to_owned();
         report.latency[0].hop = "<img src=x>".to_owned();
         let html = page(&report);
+        // `<b>condor` and `<numbers>` come from the fixture's pool name and description.
         for forbidden in [
             "<script",
             "<b>condor",

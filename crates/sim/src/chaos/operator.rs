@@ -46,7 +46,8 @@ const TERMINATION_TIMEOUT: Span = Span::secs(10);
 const RESTORES_MAX: u64 = 2;
 
 impl Operator {
-    /// Creates the operator of a world. One operator in five never acts.
+    /// Creates the operator of a world. If the test's `focus` includes operator actions, the
+    /// operator acts about every 3 s. Otherwise its rate is random, and one in five never acts.
     pub fn new(mut rng: Rng, focus: Focus) -> Operator {
         // An interval of `1 << 30` seconds means never.
         let interval_s = *rng.pick(&[3, 6, 10, 20, 1 << 30]);
@@ -170,9 +171,10 @@ impl Operator {
             return;
         }
         let backup = self.backups.get(&master).cloned();
-        // Each start of a master has a number, its epoch. A master that takes over must choose an
-        // epoch above those of all earlier take-overs. A real master learns that bound from the
-        // catalog, so the simulation has to supply it here.
+        // Peers obey the master with the highest epoch, a number that grows with each start. A
+        // master restored from a backup has an outdated epoch, so it must take over: jump above the
+        // epochs of its predecessors. A real master learns that bound from the catalog. Here,
+        // `known_epoch` supplies it.
         let mut known_epoch = Epoch(2 * TAKE_OVER_EPOCHS * settings.location as u32);
         if let Some(earlier) = settings.take_over {
             known_epoch = known_epoch.max(earlier).max(last_epoch);

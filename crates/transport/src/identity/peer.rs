@@ -10,8 +10,8 @@ use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 /// certificate to request a real one.
 pub(super) const APPLICANT_URI: &str = "muster-applicant:";
 
-/// A site's workers can share one certificate. Each then adds a self-signed certificate whose URI
-/// is this prefix followed by its name.
+/// A site's workers can share one certificate. To state its own name, each worker adds a
+/// self-signed certificate to its chain, with this prefix and the name as the URI.
 pub(super) const WORKER_NAME_PREFIX: &str = "muster-worker:";
 
 /// The reason why a certificate does not identify a peer. Messages never quote the certificate,
@@ -54,8 +54,8 @@ pub fn peer_of(
     parse_uri(&uri_of(certificate)?, federation)
 }
 
-/// Returns the peer identified by the chain of `leaf` and `intermediates`. A worker that uses its site's
-/// shared certificate states its name in the chain's last certificate.
+/// Returns the peer identified by the chain of `leaf` and `intermediates`. A worker that uses its
+/// site's shared certificate states its name in the chain's last certificate.
 pub(crate) fn peer_of_chain(
     leaf: &CertificateDer<'_>,
     intermediates: &[CertificateDer<'_>],

@@ -1,8 +1,8 @@
-//! Rebuilds tasks for `muster retry` from the recorded arguments of the `muster submit` or `muster
-//! run` that created them.
+//! Rebuilds tasks for `muster retry` from the recorded arguments of the `muster submit` or
+//! `muster run` that created them.
 //!
-//! `Reading` says how much must be rebuilt: only the input files, if the master still has the
-//! tasks, or else the complete tasks.
+//! If the master still has the tasks, only their input files are read again (`Reading::Files`).
+//! Otherwise the complete tasks are rebuilt (`Reading::Tasks`).
 
 use std::io;
 
@@ -105,7 +105,7 @@ impl RetryCommand for RecordedCommands<'_> {
             .set_dependencies(predecessors.chain(args.after.outputs()).collect())?;
         plan.start.words = [vec!["submit".to_owned()], submit.arguments.clone()].concat();
         plan.start.context = Some(context);
-        // `muster run` always has an output directory (`filled_texts[0]`), because it defaults to
+        // `muster run` always has an output directory (`result_paths[0]`), because it defaults to
         // `.`. That default does not count as a directory that the user chose.
         plan.has_output_dir &= !submit.is_run || spec.result_paths[0] != ".";
         Ok(Some(plan))

@@ -1,5 +1,8 @@
 //! `muster run --results`: saves each task's standard output and error, using GNU parallel's
 //! directory layout.
+//!
+//! With `--results out`, a task whose first argument is `a` gets the directory `out/1/a`. It holds
+//! the files `stdout`, `stderr` and `seq`, which contains the task's number.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -39,7 +42,7 @@ impl ResultFiles {
         durability: Durability,
     ) -> Result<(), FileError> {
         let base_path = local_path(&ensemble.fill(&self.path_template, row));
-        let [stdout, stderr, number] = if self.path_template.has_placeholders() {
+        let [stdout, stderr, seq] = if self.path_template.has_placeholders() {
             ["", ".err", ".seq"].map(|suffix| {
                 let mut path = base_path.clone().into_os_string();
                 path.push(suffix);
@@ -57,7 +60,7 @@ impl ResultFiles {
         write_stream(&stdout, &streams.stdout, durability)?;
         write_stream(&stderr, &streams.stderr, durability)?;
         let text = StreamContents::Memory(ensemble.number_of(row).to_string().into_bytes());
-        write_stream(&number, &text, Durability::Unsynced)
+        write_stream(&seq, &text, Durability::Unsynced)
     }
 }
 

@@ -46,8 +46,8 @@ pub(super) fn print_summary(
     );
 }
 
-/// Prints the command that continues an interrupted run. `number` is the run's number in `muster
-/// runs`.
+/// Prints the command that continues an interrupted run. `number` is the run's number in
+/// `muster runs`.
 pub(super) fn print_continuation(
     args: &RunArgs,
     number: Option<u64>,

@@ -10,13 +10,14 @@ use anyhow::{Context as _, Result, ensure};
 /// The workload's parameters.
 pub struct FileWorkload {
     pub tasks: u64,
+    /// The size of the input that all tasks share.
     pub shared_bytes: u64,
     /// The size of each task's own input, and of its output.
     pub own_bytes: u64,
     pub sites: u64,
     /// The number of single-core workers per site.
     pub workers_per_site: u64,
-    /// The systems' scratch directory, under the target directory.
+    /// The scratch directory of the systems being compared, under Cargo's target directory.
     pub scratch: PathBuf,
     pub muster: PathBuf,
 }
