@@ -9,7 +9,8 @@ use muster_proto::os_text;
 use muster_workflow::makeflow::jx::{Decimals, External, Variables, evaluate};
 use muster_workflow::makeflow::{Graph, Makeflow, from_json, parse};
 
-/// Checks that a JX workflow is either rejected or can be sorted topologically.
+/// Checks that a workflow in JX (Makeflow's JSON with expressions) is either rejected or can be
+/// sorted topologically.
 pub fn jx(input: &[u8]) {
     let text = String::from_utf8_lossy(input);
     let value = evaluate(
@@ -19,7 +20,7 @@ pub fn jx(input: &[u8]) {
         Decimals::AsMakeflow,
     );
     match value.map(|value| from_json(&value)) {
-        Ok(Ok(workflow)) => order(&workflow),
+        Ok(Ok(workflow)) => check_order(&workflow),
         Ok(Err(error)) => assert!(!error.to_string().is_empty()),
         Err(error) => assert!(!error.to_string().is_empty()),
     }
@@ -40,15 +41,15 @@ impl External for SameText<'_> {
 
 /// Checks that a workflow in Make syntax is either rejected or can be sorted topologically.
 pub fn makeflow(input: &[u8]) {
-    let process = |name: &str| (name == "HOME").then(|| "a $B \"c".to_owned());
-    match parse(&String::from_utf8_lossy(input), &process) {
-        Ok(workflow) => order(&workflow),
+    let environment_variable = |name: &str| (name == "HOME").then(|| "a $B \"c".to_owned());
+    match parse(&String::from_utf8_lossy(input), &environment_variable) {
+        Ok(workflow) => check_order(&workflow),
         Err(error) => assert!(!error.to_string().is_empty()),
     }
 }
 
 /// Checks that the topological order of an acyclic workflow contains each rule once.
-fn order(workflow: &Makeflow) {
+fn check_order(workflow: &Makeflow) {
     if let Ok(graph) = Graph::of(workflow) {
         let mut order = graph.order();
         order.sort_unstable();
@@ -88,6 +89,7 @@ pub fn placeholders(input: &[u8]) {
     let table = read_table("table.csv", rest, &TableOptions::default(), &names);
     let groups = groups.chain(table.map(|(table, _)| table));
     for mut sources in groups.flat_map(|group| ArgumentSources::new(vec![group])) {
+        // For half of the inputs, enable the extra placeholders of GNU parallel's `--plus`.
         if input.len().is_multiple_of(2) {
             sources.enable_plus();
         }

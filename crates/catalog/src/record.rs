@@ -1,8 +1,8 @@
 //! The records of a catalog replica's journal. An encoded record is a kind byte, a schema version
 //! byte, and the payload.
 //!
-//! The entries, hard state and snapshot from one tick are written as a single record, so that they
-//! become durable atomically.
+//! The replicas use Raft. All changes that one tick makes to the Raft state are written as a single
+//! record, so that they become durable atomically.
 
 use muster_proto::catalog::raft::{Entry, HardState, Snapshot};
 use muster_proto::catalog::{Member, NodeId};

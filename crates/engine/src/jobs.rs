@@ -44,7 +44,7 @@ pub struct WorkflowJob {
     pub needs_local_sandbox: bool,
     /// The user's directory, if a worker runs the job there instead of in a sandbox.
     pub in_place: Option<InPlace>,
-    /// Batch system options, if the job needs a dedicated batch job.
+    /// Batch system options, if the job needs its own allocation from a batch system such as Slurm.
     pub batch_options: Option<String>,
     pub resources: Resources,
     /// The wall time limit.
@@ -104,8 +104,8 @@ pub enum JobSource {
     Path(PathBuf),
     /// In memory. Only for inputs.
     Bytes(Arc<[u8]>),
-    /// An output of another job, which has this number. Both jobs use the same sandbox name for the
-    /// file. This source is only for inputs, and only if the job runs on a worker.
+    /// An output of the job with this `number`. The producer and the consumer use the same sandbox
+    /// name for the file. Only for inputs of jobs that run on workers.
     OutputOf(u64),
 }
 

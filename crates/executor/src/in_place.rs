@@ -68,8 +68,10 @@ impl UserDirectory {
 /// Returns the worker host's hard resource limits that are lower than the submitting user's limits.
 pub(super) fn lower_limits(spec: &InPlace) -> Vec<LowerLimit> {
     if rustix::process::geteuid().is_root() {
+        // Root may raise its hard limits.
         return Vec::new();
     }
+    // Each entry is `(resource number, soft limit, hard limit)`.
     let lower = spec
         .limits
         .iter()

@@ -157,7 +157,7 @@ impl<'a> Waiter<'a> {
             .args
             .timeout
             .map_or(Duration::MAX, |span| Duration::from_micros(span.0));
-        let complete = async {
+        let wait_and_report = async {
             let selection = selection.await?;
             let task_label = |task| {
                 selection
@@ -166,7 +166,7 @@ impl<'a> Waiter<'a> {
                     .then(|| task.to_string())
             };
             let exit = tokio::select! {
-                exit = complete(&selection, &mut self) => exit,
+                exit = wait_for_tasks(&selection, &mut self) => exit,
                 never = watch_blocked(client, &|| true, &task_label, print_note) => match never {},
             }?;
             let is_selected =
@@ -180,7 +180,7 @@ impl<'a> Waiter<'a> {
             Ok(report_overlaps(client, exit, is_selected, print_note).await)
         };
         let exit = tokio::select! {
-            received = timeout(limit, complete) => received.unwrap_or(Ok(ExitCode::TimedOut)),
+            received = timeout(limit, wait_and_report) => received.unwrap_or(Ok(ExitCode::TimedOut)),
             () = interrupt.received() => Ok(ExitCode::Interrupted),
             never = watch_problems(client, &|| true, print_note) => match never {},
         };
@@ -244,7 +244,7 @@ impl<'a> Waiter<'a> {
 }
 
 /// Waits until all tasks of a selection have ended, and returns the exit code for them.
-async fn complete(
+async fn wait_for_tasks(
     selection: &WaitSelection,
     waiter: &mut Waiter<'_>,
 ) -> Result<ExitCode, CommandError> {
@@ -271,8 +271,8 @@ async fn complete(
         return Ok(exit);
     };
     // Suppose that `wait all` collects a failed task and exits with an error. A second `wait all`
-    // finds nothing left to collect, and would succeed. So repeat the earlier failure, unless that
-    // wait ran to completion and there are new tasks.
+    // finds nothing left to collect, and would succeed. So repeat the earlier failure, unless the
+    // earlier wait ran to completion and this wait has new tasks.
     let has_new_tasks = !received.is_empty() || !selection.must_succeed.is_empty();
     if previous_wait.exit != ExitCode::Success && !(previous_wait.is_complete && has_new_tasks) {
         eprintln!(

@@ -1,10 +1,10 @@
 //! Manages pools, the sets of batch jobs or SSH hosts on which a foreman starts workers.
 //! `muster_pool` decides what to submit and cancel; this module runs the batch system's commands.
 //!
-//! A foreman manages the pools whose directories are below its state directory, using threads in
-//! its own process. `muster pool` edits the definitions there, and the foreman notices changes
-//! within a second. Each job is recorded before it is submitted, so a foreman that was killed finds
-//! its jobs again.
+//! Each pool has a directory with its definition, below the foreman's state directory. Threads in
+//! the foreman's process manage these pools, and notice within a second when `muster pool` edits a
+//! definition. Each job is recorded before it is submitted, so a foreman that was killed finds its
+//! jobs again.
 
 mod batch_command;
 mod directory;

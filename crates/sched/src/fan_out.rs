@@ -185,6 +185,7 @@ mod tests {
         }
         fan_out.add_reply(LinkId(2), [20]);
         fan_out.add_reply(LinkId(2), [21]);
+        // There is no third request, so this reply is ignored.
         fan_out.add_reply(LinkId(2), [22]);
         fan_out.disconnect(LinkId(3));
         assert_eq!(take_rows(&mut fan_out, Time(0)), [[0, 20], [1, 21]]);

@@ -51,8 +51,7 @@ pub fn send_results<'a, E, C>(
 
 /// Sends the inventory `held` to a parent, split into frames. The last frame is marked as final.
 ///
-/// `is_complete` is false while the list may be incomplete, because the sender's own children have not
-/// sent their inventories.
+/// `is_complete` is false if the sender is still waiting for the inventories of its own children.
 pub fn send_inventory<E, C>(
     link: LinkId,
     held: impl IntoIterator<Item = HeldAttempt>,
@@ -63,7 +62,7 @@ pub fn send_inventory<E, C>(
     // The entries are small, so pass 0 as their size and split them only by count.
     let mut batches = cut(held, |_| 0);
     // Send a frame even if the inventory is empty, because the parent assigns no tasks until it has
-    // one.
+    // received an inventory.
     let last = batches.pop().unwrap_or_default();
     let batches = batches.into_iter().map(|held| (held, false));
     for (held, last) in batches.chain([(last, true)]) {

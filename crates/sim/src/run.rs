@@ -42,8 +42,8 @@ pub struct RunOptions {
     pub seed: u64,
     /// The `--set` overrides that were applied to the scenario, for the report.
     pub overrides: Vec<String>,
-    /// A real clock in nanoseconds, to measure the time that masters' state machines take. Nothing in the simulation
-    /// depends on it.
+    /// A real clock in nanoseconds, to measure the time that masters' state machines take. Nothing
+    /// in the simulation depends on it.
     pub stopwatch: Option<fn() -> u64>,
     /// Whether the report lists each task.
     pub lists_tasks: bool,
@@ -68,7 +68,7 @@ fn run_to_end(scenario: &Scenario, options: &RunOptions, built: BuiltScenario) -
         mut world,
         mut pools,
         actors_by_name,
-        task_count: submitted,
+        task_count,
     } = built;
     let deadline = scenario.span.map(|span| Time(0) + span.0);
     let last_event_at = Time(0) + scenario.last_action_at().0;
@@ -89,7 +89,7 @@ fn run_to_end(scenario: &Scenario, options: &RunOptions, built: BuiltScenario) -
         else {
             break;
         };
-        let all_tasks_ended = world.observer.tasks_ended() == submitted && deadline.is_none();
+        let all_tasks_ended = world.observer.tasks_ended() == task_count && deadline.is_none();
         let no_workers_left = pools.have_ended() && deadline.is_none() && at > last_event_at;
         // Running tasks count as activity however long they take, unless they hang.
         let active_until = world.latest_run_end().max(last_event_at);
@@ -111,7 +111,7 @@ fn run_to_end(scenario: &Scenario, options: &RunOptions, built: BuiltScenario) -
             world.process_next_event();
         }
     }
-    if let Some(deadline) = deadline.filter(|_| world.observer.tasks_ended() < submitted) {
+    if let Some(deadline) = deadline.filter(|_| world.observer.tasks_ended() < task_count) {
         world.run_until(deadline);
     }
     let (job_time, exhausted_pools) = (pools.job_time(), pools.exhausted_pools(scenario));
@@ -121,7 +121,7 @@ fn run_to_end(scenario: &Scenario, options: &RunOptions, built: BuiltScenario) -
         world,
         job_time,
         exhausted_pools,
-        submitted,
+        task_count,
     )
 }
 

@@ -2,6 +2,9 @@
 //! forgotten files, which are no longer needed. The caller collects them with `take_forgotten` and
 //! deletes them from the store.
 //!
+//! Files are requested in batches: either several small files, or one large file. A batch counts as
+//! one stream on the link, although a large file may be transferred over several streams.
+//!
 //! Small and large files are queued separately, because a task that reads a few kilobytes should
 //! not wait for another task's database. Neither size class may use all of a link's streams. Within
 //! a class, more urgent files are fetched first. Background fetches of large files start only while
@@ -68,7 +71,7 @@ pub struct FetchBatch {
     pub wanted: Vec<FileRef>,
     urgency: Urgency,
     is_large: bool,
-    /// The link's window when the batch finished.
+    /// The link's flow-control window when the batch finished, or 0 until then.
     pub(crate) window_bytes: u64,
 }
 
@@ -305,7 +308,7 @@ impl SizeClass {
             .iter()
             .filter(|other| **other >= urgency);
         let streams_max = ((self.window_bytes / SEGMENT_BYTES) as usize)
-            .clamp(STREAMS_MAX, LARGE_WINDOW_STREAMS_MAX);
+            .clamp(DEFAULT_STREAMS_MAX, LARGE_WINDOW_STREAMS_MAX);
         if competing.count() >= streams_max
             || self.stream_urgencies.len() >= streams_max + URGENT_STREAMS_MAX
         {
@@ -337,9 +340,8 @@ impl SizeClass {
     }
 }
 
-/// The default maximum number of concurrent batches per peer and size class. A large file counts
-/// once, although it uses several streams.
-const STREAMS_MAX: usize = 4;
+/// The default maximum number of concurrent batches per peer and size class.
+const DEFAULT_STREAMS_MAX: usize = 4;
 /// The maximum number of concurrent batches on a link with a large window. It is limited because
 /// each large file needs two file descriptors.
 const LARGE_WINDOW_STREAMS_MAX: usize = 48;
@@ -389,12 +391,13 @@ mod tests {
             queue.push(LINK, file(n, SMALL_BYTES + 1), Urgency::Staging);
         }
         let large = batches(&mut queue);
-        assert_eq!(large.len(), STREAMS_MAX);
+        assert_eq!(large.len(), DEFAULT_STREAMS_MAX);
         for n in 20..60 {
             queue.push(LINK, file(n, SMALL_BYTES), Urgency::Staging);
         }
         let small = batches(&mut queue);
-        assert_eq!(small.len(), STREAMS_MAX);
+        assert_eq!(small.len(), DEFAULT_STREAMS_MAX);
+        // Finishing a batch frees a stream only for its own size class.
         for (batch, bytes) in [(&large[0], SMALL_BYTES + 1), (&small[0], SMALL_BYTES)] {
             let digest = batch.wanted[0].digest;
             let results = vec![FetchResult::Stored; batch.wanted.len()];

@@ -52,7 +52,7 @@ impl Worker {
                 Span::ZERO
             },
         });
-        // `true` marks the list as final, because a worker has no children to wait for.
+        // `true` marks the list as complete, because a worker has no children to wait for.
         send_inventory(link, held, true, Gate::Now, out);
         self.cache.resume_fetches(link, |_| true, out);
     }
@@ -111,7 +111,8 @@ impl Worker {
 
     /// Handles a master that was started from a copied state directory, such as a backup. The
     /// original master may have reached a higher epoch since the copy was made. In that case, the
-    /// worker asks the copy to raise its epoch, or closes the link.
+    /// worker closes the link, unless the copy has explicitly taken over since the worker first saw
+    /// that epoch. Then the worker asks the copy to raise its epoch above the original's.
     pub(crate) fn handle_copied_master(
         &mut self,
         now: Time,
@@ -145,8 +146,9 @@ impl Worker {
 
     /// Cancels attempts, whether they are waiting, running or already finished.
     ///
-    /// A result is kept if its attempt *overlapped*, that is, shared its directory with another
-    /// running attempt. The parent must learn that the task's files may be corrupt.
+    /// A finished attempt's result is dropped, unless the attempt *overlapped*, that is, shared its
+    /// directory with another running attempt. The parent needs that result to learn that the
+    /// task's files may be corrupt.
     pub(crate) fn cancel_attempts(&mut self, cancel: &Cancel, out: &mut Vec<Effect>) {
         for (task, attempt_no) in &cancel.attempts {
             let id = AttemptId::new(cancel.master, *task, *attempt_no);

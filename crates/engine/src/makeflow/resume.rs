@@ -47,8 +47,9 @@ pub fn open_log<'a>(
 /// Converts log entries written by Makeflow or an earlier release to the current format. Returns
 /// the lines to append.
 ///
-/// Legacy entries lack two things: which files a rule created, and the rule's stamp (hashes of the
-/// state of its inputs and outputs). Both are inferred from the current files.
+/// Legacy entries lack two things: which files a rule owns, for example within an output directory,
+/// and the rule's stamp (hashes of the state of its inputs and outputs). Both are inferred from the
+/// current files.
 fn convert_legacy_entries(
     makeflow: &Makeflow,
     graph: &Graph,
@@ -64,14 +65,14 @@ fn convert_legacy_entries(
         .count();
     for number in graph.order() {
         let rule = &makeflow.rules[number as usize];
-        let unstamped_success = last_success(makeflow, logged, number)
-            .filter(|unstamped_success| unstamped_success.stamp.is_none());
+        let unstamped_success =
+            last_success(makeflow, logged, number).filter(|success| success.stamp.is_none());
         let has_recorded_outputs = outputs
             .names(number)
             .any(|name| outputs.owned.contains_key(&name_hash(name)));
-        // Decide whether the rule ran under the old format. If the log names the files that were
-        // created, look for the rule's outputs. Otherwise look for the rule's number, unless a `#
-        // MUSTER` line shows that the entries are already in the current format.
+        // Decide whether the rule ran under the old format. If Makeflow logged output names, look
+        // for the rule's outputs among them. Otherwise look for the rule's number, unless a
+        // `# MUSTER` line shows that the entries are already in the current format.
         let has_run = if legacy.files.is_empty() {
             legacy.rules.contains(&number) && !legacy.has_muster_line
         } else {
@@ -85,7 +86,7 @@ fn convert_legacy_entries(
             // The start and end of the period in which the rule may have written files.
             let period_us = [
                 legacy.since_us.unwrap_or_else(now_us),
-                unstamped_success.map_or(last_us, |unstamped_success| unstamped_success.at_us),
+                unstamped_success.map_or(last_us, |success| success.at_us),
             ];
             lines += &outputs.infer_ownership(number, period_us);
         }

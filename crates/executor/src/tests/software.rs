@@ -112,8 +112,8 @@ fn invalid_software_archive_is_reported_by_name() {
 fn a_virtual_environment_is_activated_where_it_is_unpacked() {
     let world = World::new("software-venv");
     let activate = "export VIRTUAL_ENV=/elsewhere; PATH=$VIRTUAL_ENV/bin:$PATH";
-    // Prints `PATH` without the leading `$VIRTUAL_ENV`. The first `/bin` that remains is the
-    // environment's own directory.
+    // `PATH` should be `$VIRTUAL_ENV/bin:/usr/bin:/bin`. The task prints it without the leading
+    // `$VIRTUAL_ENV`.
     let mut run = exec(&["outer", "-c", "echo ${PATH#$VIRTUAL_ENV}"]);
     run.software = Some(pack_environment(
         &world,
@@ -202,6 +202,7 @@ fn another_slot_takes_over_from_an_unpacker_that_is_killed_or_cancelled() {
         wait_until("conda-unpack runs", || {
             !find_marked_processes(&mark).is_empty()
         });
+        // A second slot waits for the unpacker. First check that this wait can be cancelled.
         let mut waiter = world.supervisor(1);
         // Add an input, whose appearance in the sandbox shows that the run has started to wait.
         run.inputs.push(world.input("staged", ""));
@@ -211,6 +212,7 @@ fn another_slot_takes_over_from_an_unpacker_that_is_killed_or_cancelled() {
         assert_eq!(waiter.receive_result().reason, ExitReason::Cancelled);
         waiter.start(&run);
 
+        // Cancel the unpacker's run, or kill the named process.
         match interruption {
             "cancel" => unpacker.send(&cancel),
             "supervisor" => send_signal(unpacker_pid, Signal::KILL),

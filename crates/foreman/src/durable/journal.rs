@@ -11,9 +11,6 @@ use crate::{Effect, Spool, SpoolEvent};
 #[derive(Debug)]
 pub(crate) struct SpoolJournal {
     spool: Spool,
-    /// Two log sequence numbers (LSNs): that of the last record, and that of the record which must
-    /// be durable before tasks are assigned to children. Assignments wait because a restarted
-    /// foreman must know which children may hold tasks, and which parents those tasks came from.
     position: JournalPosition,
 }
 
@@ -36,12 +33,14 @@ impl SpoolJournal {
         out.push(Output::Record(event));
     }
 
-    /// Holds later assignments back until the last record is durable.
+    /// Holds back later assignments of tasks to children until the last record is durable. A
+    /// restarted foreman must find in its journal which children may hold tasks, and which parents
+    /// those tasks came from.
     pub fn hold_assignments(&mut self) {
         self.position.hold_assignments();
     }
 
-    /// Returns the sequence number of the last record.
+    /// Returns the log sequence number (LSN) of the last record.
     pub fn last(&self) -> Lsn {
         self.position.last()
     }

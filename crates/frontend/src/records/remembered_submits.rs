@@ -28,8 +28,9 @@ pub struct RememberedSubmit {
     pub directory: String,
     /// The arguments of `muster submit`.
     pub arguments: Vec<String>,
-    /// Maps tasks to argument rows; a row holds the arguments of one task. Each entry is `(first
-    /// task id, first row, count)`, so `(10, 0, 3)` means that tasks 10 to 12 have the rows 0 to 2.
+    /// A run-length encoded map from tasks to argument rows; a row holds the arguments of one task.
+    /// Each entry is `(first task id, first row, count)`, so `(10, 0, 3)` means that tasks 10 to 12
+    /// have the rows 0 to 2.
     pub(super) runs: Vec<(u64, u64, u64)>,
     /// The submit's last task, used to detect a master that was restored from an older state and
     /// lacks the task. `None` if an older release submitted the task.
@@ -41,13 +42,14 @@ pub struct RememberedSubmit {
     /// The id under which the master stores the submit, if it does.
     #[serde(skip)]
     pub key: Option<SubmitKey>,
-    /// The digest of the argument rows, if they came from a file and the master stores the submit.
+    /// The digest of the table of argument rows, if the rows came from a file and the master stores
+    /// the submit.
     #[serde(skip)]
     pub table: Option<u64>,
-    /// Whether the arguments were given to `muster run`.
+    /// Whether the arguments were given to `muster run` instead of `muster submit`.
     #[serde(skip)]
     pub is_run: bool,
-    /// The tasks of a `muster.map`, which the arguments do not describe.
+    /// The tasks of a call to Python's `muster.map`, which the arguments do not describe.
     #[serde(skip)]
     pub map: Option<std::sync::Arc<crate::describe::ensemble::MapSpec>>,
 }
@@ -96,6 +98,8 @@ impl RememberedSubmit {
             let Some(record) = client.submit_in((task, last)).await? else {
                 break;
             };
+            // `record` is the first submit with tasks in `task..=last`. Do not ask again about its
+            // tasks, or about the tasks before its first task.
             let first = record.runs.first().map_or(task, |run| run.first);
             seen.extend(
                 record
@@ -160,6 +164,7 @@ impl RememberedSubmit {
                 context: start.context,
                 key: start.key,
                 table: start.table,
+                // Every `muster run` records a job log path, and `muster submit` never does.
                 is_run: !start.job_log.is_empty(),
             }
         });

@@ -1,12 +1,12 @@
 //! Finds changes to *unnamed* files: files that `--in-place` tasks may read from the user's
 //! directory although their command does not mention them.
 //!
-//! These changes never cause a rerun. A resume must therefore warn about them if it *keeps* tasks,
-//! that is, does not run them again.
+//! For example, a program opens `config.ini` by itself. The user edits that file and resumes the
+//! command. The resume *keeps* the tasks that have succeeded, that is, does not run them again,
+//! because unnamed files never cause a rerun. It must therefore warn about the change.
 //!
 //! Directory snapshots show whether a file changed during a run or after it. A snapshot has a
-//! *stamp* for each file, a hash of its size and modification time. This module does not guess who
-//! wrote a file.
+//! *stamp* for each file, a hash of its size and modification time.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::os::unix::fs::MetadataExt as _;
@@ -40,8 +40,8 @@ pub struct UnnamedChanges {
 pub(super) type KeptCounts = BTreeMap<(usize, Option<FileTime>), u64>;
 
 impl UnnamedChanges {
-    /// Compares the directory with the snapshots of the runs that have `kept` tasks. `command_runs` are
-    /// all runs of the plan's command.
+    /// Compares the directory with the snapshots of the runs that have `kept` tasks. `command_runs`
+    /// are all runs of the plan's command.
     pub(super) fn find(
         plan: &RunPlan,
         earlier: &EarlierRuns,
@@ -68,8 +68,8 @@ impl UnnamedChanges {
         Ok(changes)
     }
 
-    /// Returns the files that existed before a run and changed during it. Only one resume reports
-    /// them, because they are often log files or overwritten results.
+    /// Returns the files that existed before a run and changed during it. They are reported only
+    /// once, because they are often log files or overwritten results.
     pub fn during_run(&self) -> BTreeSet<String> {
         let paths = self.during_runs.values().flatten();
         paths
@@ -291,7 +291,7 @@ impl<'a> Search<'a> {
             .collect()
     }
 
-    /// Returns whether any recorded task names or has returned the file.
+    /// Returns whether any recorded task names the file, or has returned it as an output.
     fn is_known(&self, path: &str) -> bool {
         self.is_named(path)
             || self.named_by_others.contains(path)

@@ -35,6 +35,7 @@ pub(crate) async fn send_inputs(
                 failures.insert(*digest, ClientError::NoRoom { path: path.clone() });
             }
             [(digest, _)] => {
+                // The file no longer matches its cached digest, so clear the digest cache.
                 dirs::forget_digests();
                 failures.insert(*digest, error);
             }

@@ -3,8 +3,8 @@
 //! `docs/reference/guarantees.md`.
 //!
 //! Reports can arrive late, twice, or from children (workers and foremen) that were considered
-//! lost. `results` collects the facts and acts on the verdict. The decision itself is a pure
-//! function.
+//! lost. The module `results` collects the facts and acts on the verdict. The decision itself is a
+//! pure function.
 
 use muster_proto::task::FileRef;
 
@@ -12,9 +12,10 @@ use muster_proto::task::FileRef;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RunFacts {
     pub end: RunEnd,
-    /// Whether the task still waits for the outcome of a predecessor.
+    /// Whether the task still depends on a predecessor that has no outcome. The task can have run
+    /// anyway, because a site may run a whole chain of tasks before the master accepts any result.
     pub is_dependent: bool,
-    /// Whether the attempt used the accepted results of its predecessors.
+    /// Whether the attempt was based on the accepted results of its predecessors.
     pub has_valid_basis: bool,
     /// `None` if the attempt is the task's current lease at the reporting child.
     pub late: Option<LateFacts>,
@@ -56,10 +57,10 @@ pub(crate) enum Rival {
     Nothing,
     /// An earlier report of the same run, whose files are arriving.
     SameResult,
-    /// The task is queued or leased again. Also used if another, interrupted run is arriving that
-    /// has made less progress.
+    /// The task is queued or leased again, or the files of an interrupted run with less progress
+    /// than the late run are arriving.
     UnfinishedWork,
-    /// The arriving result of another run.
+    /// The result of another run, whose files are arriving.
     OtherResult,
 }
 

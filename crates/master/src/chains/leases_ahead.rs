@@ -3,11 +3,12 @@
 //! task A (its *predecessor*), the site receives B while A is still running there. One site must
 //! hold all of a task's open (unfinished) predecessors.
 //!
-//! The stages of such a task, from waiting to its recorded outcome:
+//! B then passes through three values of `TaskStage`: `Ahead` (at the site, without a slot),
+//! `Leased` (an ordinary lease) and `Arriving` (its result is reported but not yet accepted).
 //!
 //! ```text
 //!             lease ahead          predecessors reported           report
-//! dependent ──────────────> Ahead ───────────────────────> Leased ────────> Arriving ──> accounted
+//!  waiting  ──────────────> Ahead ───────────────────────> Leased ────────> Arriving ──> outcome
 //!     ^                       │                              │                 │
 //!     └───────────────────────┴───────── withdrawn ──────────┴─────────────────┘
 //! ```
@@ -36,6 +37,7 @@ use crate::{DurableState, Effect, LeasedAhead, MasterEvent};
 /// A task that may be leased ahead.
 struct Successor {
     task: TaskId,
+    /// The foreman of the site that holds the predecessors.
     child: ChildId,
     /// The unmet dependencies, each on a single task.
     dependencies: Vec<Dependency>,
@@ -61,9 +63,8 @@ pub(crate) fn lease_ahead(
     let mut batches: BTreeMap<ChildId, Vec<Assigned>> = BTreeMap::new();
     for _ in 0..PLACEMENTS_PER_CALL_MAX {
         let state = journal.state();
-        // Search breadth-first, with two queues: candidates for a lease, and predecessors whose
-        // successors have yet to become candidates. Each new lease adds its task to the second
-        // queue, so empty the first queue first.
+        // Follow the chains breadth-first. A candidate that gets a lease is queued as a
+        // predecessor. Its successors become candidates once no other candidates are left.
         if let Some(task) = leases.ahead.pop_candidate() {
             if !state.held.contains(task)
                 && let Some(successor) = check_candidate(state, leases, queues, dependents, task)

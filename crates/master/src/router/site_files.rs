@@ -1,6 +1,7 @@
 //! Handles files that are kept at sites, and the tasks that wait for them. A *site output* is a
 //! task output that stayed at its site, and is recomputed if it is lost. A *data file* comes from
-//! the site's own storage, and is read again if it is lost.
+//! the site's own storage, and is read again if it is lost. The master tracks both kinds in
+//! `site_outputs`. A data file also has an entry in `data_paths`.
 
 use muster_proto::wire::{DataUnavailable, DataWritten, FoundData, ReadOutputReply, WriteFailure};
 use muster_proto::{Digest, LinkId, TaskId, Time};
@@ -86,7 +87,8 @@ impl Master {
     pub(super) fn fetch_from_site(&mut self, now: Time, digest: Digest, out: &mut Vec<Effect>) {
         let (state, leases) = (self.journal.state(), &mut self.attempts.leases);
         if is_in_master_store(state, digest) {
-            // The master's store had the only copy, so the file is lost.
+            // The records say that the master's own store holds this output, not a site. It is
+            // missing from the store, so it is lost.
             self.replace_lost_output(now, digest, out);
         } else {
             leases.sites().fetch_output(state, digest, out);
@@ -125,8 +127,8 @@ impl Master {
         }
     }
 
-    /// Recomputes an output that no site has any more. If that is impossible, the tasks that need it
-    /// find out when they run.
+    /// Recomputes an output that no site has any more. If that is impossible, the waiting tasks are
+    /// requeued anyway, and find their input missing when they run.
     fn replace_lost_output(&mut self, now: Time, digest: Digest, out: &mut Vec<Effect>) {
         // Start the recomputation first, because the `Freed` record makes the master forget which
         // task produced the file.
@@ -149,7 +151,7 @@ impl Master {
         };
         let key = state.key(submitted.first);
         self.accept_tasks(now, submitted, out);
-        // Run the recomputation first, because the tasks that need its output have already waited.
+        // Let the recomputation skip the queue, because tasks are already waiting for its output.
         self.attempts.leases.sched.move_to_front(key);
         true
     }
@@ -188,6 +190,7 @@ impl Master {
                     Err(DataUnavailable::NoSite | DataUnavailable::NotAllowed)
                 ) =>
             {
+                // The site cannot serve the request at the moment, so ask again later.
                 let due = now + READ_AGAIN_AFTER;
                 self.chains.awaited_outputs.start_timeout(due, digest);
             }

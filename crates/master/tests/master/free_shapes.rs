@@ -23,6 +23,7 @@ fn a_task_moves_only_to_a_free_shape_that_it_fits() {
         })
     };
     // The task needs two cores. It stays if workers have one free core, and moves if they have two.
+    // Neither site ever starts it, so it then moves in every round.
     assert_eq!(count_moves(free(1_000)), 0);
     assert_eq!(count_moves(free(2_000)), ROUNDS);
 }
@@ -53,6 +54,7 @@ fn a_recalled_task_with_a_speculative_copy_continues_as_that_copy() {
         .for_each(|attempt| harness.succeed(site, attempt));
     let worker = harness.add_worker("idle", 2);
     harness.start(site, &[slow_attempt]);
+    // After ten seconds, the idle worker gets a copy, and the site is asked to return the original.
     harness.advance(Span::secs(10));
     assert_eq!(harness.take_assigned(worker), [slow_attempt]);
     assert!(
@@ -64,6 +66,7 @@ fn a_recalled_task_with_a_speculative_copy_continues_as_that_copy() {
 
     harness.lose(site, slow_attempt, Loss::Evicted);
 
+    // The site has returned the task. The copy continues, so no new attempt is assigned.
     assert_eq!(harness.take_assigned(worker), []);
     harness.succeed(worker, slow_attempt);
     assert_eq!(harness.outcomes().len(), 11);

@@ -102,6 +102,7 @@ fn a_site_of_one_slot_gets_a_whole_chain_and_each_step_runs_once() {
 
     let dependency_counts = tasks.iter().map(|task| task.body.dependencies.len());
     assert_eq!(Vec::from_iter(dependency_counts), [0, 1, 1]);
+    // Tasks 2 and 3 are only leased ahead, so the counts do not include them yet.
     assert_eq!((harness.counts().leased, harness.counts().attempts), (1, 1));
     assert!(harness.explain(3).concat().contains("leased ahead to"));
     let mut result = ran(Ok(()), &[]);
@@ -220,11 +221,12 @@ fn a_restarted_master_adopts_leases_ahead_and_still_checks_their_results() {
 fn a_successor_that_was_cancelled_is_not_adopted_when_its_site_lists_it_again() {
     let (mut harness, site) = chain(2);
     harness.take_assigned(site);
+    // Losing task 1 cancels the first attempt at task 2. The second attempt at task 2 is lost too.
     harness.lose(site, first(1), Loss::Evicted);
     let retries = harness.take_assigned(site);
     harness.succeed(site, retries[0]);
     harness.lose(site, retries[1], Loss::Evicted);
-    let last = harness.take_assigned(site)[0];
+    let third_attempt = harness.take_assigned(site)[0];
     // The site's list of attempts, still incomplete, has the cancelled first attempt at task 2.
     let mut inventory = samples::inventory(&[first(2)], false);
     inventory.last = false;
@@ -235,7 +237,7 @@ fn a_successor_that_was_cancelled_is_not_adopted_when_its_site_lists_it_again() 
     harness.tick();
 
     assert_eq!(cancelled(&harness.take_frames(site)), [first(2)]);
-    harness.succeed(site, last);
+    harness.succeed(site, third_attempt);
     assert_eq!(succeeded_tasks(&harness), [1, 2]);
 }
 
@@ -246,6 +248,7 @@ fn failure_fails_successors_that_are_leased_ahead() {
 
     harness.fail(site, first(1));
 
+    // The outcome of task 3 names its direct predecessor, task 2.
     let cause = OutcomeKind::GivenUp(Failure::Dependency(TaskId(2)));
     assert_eq!(harness.outcomes()[2].kind, cause);
     assert_eq!(cancelled(&harness.take_frames(site)), [first(3), first(2)]);

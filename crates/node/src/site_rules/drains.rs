@@ -18,7 +18,8 @@ pub fn read(state_dir: &Path) -> io::Result<Vec<DrainWindow>> {
     }
 }
 
-/// Updates the drain orders, and returns the full list. Concurrent updates are serialized.
+/// Updates the drain orders, and returns the full list. Concurrent updates are serialized if the
+/// file system supports locks.
 ///
 /// # Errors
 /// Fails if the lock file cannot be created, or the orders cannot be read or written.

@@ -74,7 +74,7 @@ async fn a_frame_that_waits_for_a_record_is_sent_when_the_record_is_durable() {
         ])
         .await;
     assert_eq!(worker.expect_frame(to_master).await, parent_frame(0));
-    // The disk fails and the commit is tried again. Nothing may be sent before it succeeds.
+    // The disk fails and the commit is tried again. Frames 1 and 2 must wait until it succeeds.
     commit_results
         .send(Err("the disk is full".to_owned()))
         .expect("the journal is running");
@@ -171,6 +171,7 @@ async fn duplicate_worker_name_is_refused() {
     assert_eq!(reason, CloseReason::Closed(CloseCode::NameTaken));
     master.sends(old, parent_frame(1)).await;
     assert_eq!(first.next_frame().await, parent_frame(1));
+    // The name becomes free when its first holder disconnects.
     drop(first);
     master.expect_link_down(old).await;
     world.connect_raw(Role::Worker, "w", &master).await;
@@ -355,7 +356,7 @@ async fn pending_fetch_ends_when_its_link_closes() {
     let raw = world.connect_raw(Role::Worker, "w", &master).await;
     let (link, ..) = master.expect_link_up().await;
     let digest = muster_proto::Digest([1; 32]);
-    // The peer has no bulk connection, so the fetch is still running when the link ends.
+    // The peer opens no connection for file transfers, so the fetch is pending when the link ends.
     master
         .emit(vec![Output::Fetch {
             link,

@@ -22,8 +22,8 @@ pub(super) enum Affinity {
 }
 
 impl Scheduler {
-    /// Stops checking whether an attempt is too slow, because it has ended. Its slot stays occupied
-    /// until [`Scheduler::interrupt`].
+    /// Holds the slot of an interrupted attempt until [`Scheduler::interrupt`] is called. The
+    /// attempt has stopped running, so it is no longer checked for being too slow.
     pub fn hold_slot(&mut self, key: TaskKey) {
         if let Some(task) = self.tasks.find(key)
             && let SchedulingState::Running { child, since } = self.tasks.get(task).state
@@ -117,6 +117,6 @@ impl Scheduler {
     }
 }
 
-/// The maximum number of affinities. The bound is needed because a foreman is not told when a task
-/// continues at another site.
+/// The maximum number of affinities. If a task continues at another site, its old foreman is not
+/// told and never leases it again, so without a bound the affinity would stay forever.
 const AFFINITIES_MAX: usize = 65_536;

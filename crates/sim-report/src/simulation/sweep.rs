@@ -19,7 +19,7 @@ use muster_report::page::{page, section};
 use muster_report::table::Table;
 use muster_report::{amounts, csv};
 
-/// The settings of a sweep and a report for each.
+/// The settings of a sweep and the reports of their runs.
 #[derive(Debug)]
 pub struct Sweep {
     settings: Vec<Vec<Override>>,
@@ -175,8 +175,8 @@ impl Sweep {
             ("goodput", metrics::goodput(), "Goodput (%)", 0.01),
         ];
         plots
-            .map(|(id, metric, title, unit_size)| {
-                (id, self.plot(&axis, &metric, title, unit_size).draw(id))
+            .map(|(id, metric, title, divisor)| {
+                (id, self.plot(&axis, &metric, title, divisor).draw(id))
             })
             .into()
     }
@@ -264,8 +264,9 @@ impl Sweep {
             .map(|candidate| candidate.1)
     }
 
-    /// Plots a metric in units of `unit_size`, with a line for each combination of the other keys.
-    fn plot(&self, axis: &SweepAxis, metric: &Metric, y_title: &str, unit_size: f64) -> LinePlot {
+    /// Plots a metric, divided by `divisor`, against `axis`. Each combination of values of the
+    /// other swept keys gets its own line.
+    fn plot(&self, axis: &SweepAxis, metric: &Metric, y_title: &str, divisor: f64) -> LinePlot {
         let mut lines: Vec<(String, Vec<IntervalPoint>)> = Vec::new();
         for ((setting, runs, _), &x) in self.rows().zip(&axis.x_values) {
             let others = self
@@ -275,13 +276,15 @@ impl Sweep {
                 .filter(|cell| *cell.0 != self.swept_keys[axis.key_index]);
             let name =
                 Vec::from_iter(others.map(|(key, value)| format!("{key}={value}"))).join(", ");
+            // Omit the point if the value is only a lower bound, as for an incomplete run's
+            // makespan.
             let estimate = metric
                 .estimate(runs)
                 .filter(|_| !metric.is_lower_bound(runs));
             let point = estimate.map(|estimate| IntervalPoint {
                 x,
-                mean: estimate.mean / unit_size,
-                half_width: estimate.half_width.unwrap_or(0.0) / unit_size,
+                mean: estimate.mean / divisor,
+                half_width: estimate.half_width.unwrap_or(0.0) / divisor,
             });
             match lines.iter_mut().find(|line| line.0 == name) {
                 Some((_, points)) => points.extend(point),
@@ -327,8 +330,8 @@ impl Sweep {
 
     /// Returns the length in seconds and the name of the unit in which makespans are charted.
     fn makespan_unit(&self) -> (f64, &'static str) {
-        let longest = self.reports.iter().flatten();
-        amounts::time_unit(longest.map(|report| report.makespan_s).fold(0.0, f64::max))
+        let reports = self.reports.iter().flatten();
+        amounts::time_unit(reports.map(|report| report.makespan_s).fold(0.0, f64::max))
     }
 
     fn bars(&self) -> StackedBarChart {
@@ -478,6 +481,7 @@ sample by fast_abort, seed 7, latency=20ms; after the bytes, losses by cause
                 ("fast_abort=2", vec![0.02])
             ]
         );
+        // The x axis is logarithmic, so its labels are powers of ten.
         let svg = plot.draw("x").svg_file();
         assert!(
             [">0.01<", ">0.1<", ">10<"]

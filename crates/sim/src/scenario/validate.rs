@@ -26,7 +26,7 @@ pub(super) struct Reference<'d> {
 pub(super) enum ReferenceKind {
     /// A `[[master]]` table.
     Masters,
-    /// A `[[site]]` table.
+    /// A `[[site]]` table whose count is at least 1.
     Sites,
     /// A `[[site]]` table, whose count may be 0.
     SitesOrNone,
@@ -140,7 +140,7 @@ impl Validator<'_, '_> {
         };
         let names_one_member = |(group, count): (&str, u32)| is_member_name(name, group, count);
         let is_group = |(group, count): (&str, u32)| group == name && count > 0;
-        let (exists, message) = match reference.kind {
+        let (exists, expected) = match reference.kind {
             ReferenceKind::Masters => (master_groups().any(is_group), "[[master]]"),
             ReferenceKind::Sites => (site_groups().any(is_group), "[[site]]"),
             ReferenceKind::SitesOrNone => (site_groups().any(|group| group.0 == name), "[[site]]"),
@@ -160,7 +160,8 @@ impl Validator<'_, '_> {
         }
         let origin = &reference.origin;
         let hint = self.suggestion_for(name, reference.kind);
-        let message = format!("{origin} is `{name}`, and there is no {message} of that name{hint}");
+        let message =
+            format!("{origin} is `{name}`, and there is no {expected} of that name{hint}");
         Err(reference.location.error(message))
     }
 
@@ -237,7 +238,7 @@ impl Validator<'_, '_> {
         None
     }
 
-    /// Checks that each pool starts workers.
+    /// Checks that each pool starts workers, and that a pool at a site has no `link` of its own.
     fn check_pools(&self) -> Result<(), InvalidScenario> {
         for (index, pool) in self.scenario.pools.iter().enumerate() {
             if let (Some(site), Some(_)) = (&pool.site, &pool.link) {
@@ -363,7 +364,7 @@ impl Validator<'_, '_> {
             .saturating_add(work.output_bytes.0);
         let largest =
             |of: fn(&PoolSpec) -> u64| pools.iter().map(|pool| of(pool)).max().unwrap_or(0);
-        for (requested, largest, of) in [
+        for (requested, largest, unit) in [
             (
                 u64::from(kind.cores),
                 largest(|pool| u64::from(pool.cores)),
@@ -383,7 +384,7 @@ impl Validator<'_, '_> {
         ] {
             if requested > largest {
                 return Err(format!(
-                    "a task of work `{category}` needs {requested} {of}, and no worker that master `{}` can reach has more \
+                    "a task of work `{category}` needs {requested} {unit}, and no worker that master `{}` can reach has more \
                      than {largest}",
                     master.name
                 ));

@@ -58,12 +58,12 @@ impl History {
 
     /// Checks that a disk has every acknowledged record, and every file that its journal
     /// references. This must hold for the primary, and for the standby that the catalog lists as in
-    /// sync. A missing record is reported under the name `checker`.
-    pub fn check_disk(&self, checker: &'static str, disk: &Disk) -> Result<(), Finding> {
+    /// sync. `check_name` labels the finding if a record is missing.
+    pub fn check_disk(&self, check_name: &'static str, disk: &Disk) -> Result<(), Finding> {
         if !disk.journal.starts_with(&self.acknowledged) {
             let (on_disk, acknowledged) = (disk.journal.len(), self.acknowledged.len());
             return Err((
-                checker,
+                check_name,
                 format!(
                     "a disk with {on_disk} records lacks some of the {acknowledged} that were acknowledged"
                 ),

@@ -17,6 +17,7 @@ fn w1_draining_worker_stops_checkpointing_runs_and_kills_the_others() {
     harness.assign(link, &template(1, &[]), &[first(2)]);
     let runs = harness.take_started();
 
+    // Shut the worker down. A run that is stopped, instead of killed, gets time to save its state.
     harness.input(Input::Drain);
     harness.tick();
 
@@ -47,7 +48,8 @@ fn m13_vacated_run_is_lost_unless_it_saved_a_checkpoint() {
 
         harness.end_run(run, AttemptEnd::Ran(run_result.into()));
 
-        // The expected reports, as (finished attempts, lost attempts).
+        // The expected reports, as (finished attempts, lost attempts). A run that saved a
+        // checkpoint is reported as `Cancelled`, because the stop may have caused its exit status.
         let expected = if has_saved {
             (vec![(first(1), Err(Failure::Cancelled))], vec![])
         } else {

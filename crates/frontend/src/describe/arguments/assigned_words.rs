@@ -1,8 +1,8 @@
 //! Expands the variables that a shell script sets itself, as in `s={}; cat $s.fq`, to find the
-//! files that it reads.
+//! files that it reads. If the placeholder `{}` has the value `a`, this script reads `a.fq`.
 //!
 //! A variable's value is known if an assignment or a `for` loop sets it to known words. The result
-//! only decides which files are uploaded, so branches are ignored.
+//! only decides which files are uploaded, so every assignment is assumed to run, even in an `if`.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -159,7 +159,7 @@ impl KnownVariables<'_> {
                     .map(move |choice| [&start[..], choice].concat())
             });
             expansions = joined
-                .filter(|parts| parts.len() <= PARTS_MAX)
+                .filter(|parts| parts.len() <= VALUE_LENGTH_MAX)
                 .take(VALUES_MAX)
                 .collect();
         }
@@ -186,8 +186,9 @@ impl KnownVariables<'_> {
     }
 }
 
-/// Applies the shell parameter expansion `/a/b`, `%suffix` or `#prefix`, or its doubled form. The
-/// only supported wildcard is a `*` that ends a suffix or starts a prefix, as in `%.*` and `##*/`.
+/// Applies the shell parameter expansion `/old/new`, `%suffix` or `#prefix`. The operator may be
+/// doubled (`//`, `%%`, `##`). The only supported wildcard is a `*` that ends a suffix or starts a
+/// prefix, as in `%.*` and `##*/`.
 fn apply_expansion(operation: &str, value: &Value) -> Option<Value> {
     let Some(operator) = operation.chars().next() else {
         return Some(value.clone());
@@ -250,7 +251,7 @@ const STAR: WordPart = WordPart::Bare('*');
 /// The maximum number of values of one word. Files named by further values are not uploaded.
 const VALUES_MAX: usize = 1_000;
 /// Maximum number of characters in a value. A longer value cannot be a path.
-const PARTS_MAX: usize = 4_096;
+const VALUE_LENGTH_MAX: usize = 4_096;
 
 #[cfg(test)]
 mod tests {

@@ -1,8 +1,8 @@
 //! Enables huge pages for large simulations.
 //!
-//! A million simulated workers take ten gigabytes in small allocations, which events access at random. With pages of
-//! 4 KiB, half of the time would go into page table lookups. The C library's allocator uses pages of 2 MiB only if an
-//! environment variable says so when the process starts.
+//! A million simulated workers take ten gigabytes in small allocations, which events access at
+//! random. With pages of 4 KiB, half of the time would go into page table lookups. The C library's
+//! allocator uses pages of 2 MiB only if an environment variable says so when the process starts.
 
 use std::env;
 use std::os::unix::process::CommandExt;
