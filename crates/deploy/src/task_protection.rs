@@ -1,5 +1,5 @@
 //! Configures how a worker stops tasks from reading Muster's keys and state directories, using a
-//! mount namespace or Landlock (P8 in `docs/reference/guarantees.md`).
+//! mount namespace or Landlock (guarantee P8 in `docs/reference/guarantees.md`).
 //!
 //! Also keeps a per-user registry of keys and state in non-default locations, so that every worker
 //! of the user can hide those paths too.
@@ -214,14 +214,14 @@ pub fn register_hidden_dir(dir: &Path) {
 /// Registers a credentials file or an existing directory, so that this user's workers hide it from
 /// tasks. The registry is a directory of symbolic links.
 pub fn register_hidden(path: &Path) {
-    let (Some(links), Ok(dir)) = (registry_dir(), std::path::absolute(path)) else {
+    let (Some(links), Ok(target)) = (registry_dir(), std::path::absolute(path)) else {
         return;
     };
     if dirs::create_private(&links).is_err() {
         return;
     }
     // Prefix links with the host name, and prune only this host's dangling links. Hosts may share a
-    // home directory but cannot see each other's local disks.
+    // home directory, and a valid link to another host's local disk looks dangling from here.
     let host_prefix = format!("{}-", muster_node::daemon::host_name());
     for link in fs::read_dir(&links).into_iter().flatten().flatten() {
         if link
@@ -233,8 +233,8 @@ pub fn register_hidden(path: &Path) {
             fs::remove_file(link.path()).ok();
         }
     }
-    let hash = blake3::hash(dir.as_os_str().as_encoded_bytes()).to_hex();
-    symlink(&dir, links.join(format!("{host_prefix}{}", &hash[..16]))).ok();
+    let hash = blake3::hash(target.as_os_str().as_encoded_bytes()).to_hex();
+    symlink(&target, links.join(format!("{host_prefix}{}", &hash[..16]))).ok();
 }
 
 /// Returns the directory in which workers started over ssh keep their keys. Several hosts may share

@@ -1,9 +1,11 @@
-//! A slot's private copies of large input directories (trees), reused between attempts as long as
-//! they are unchanged.
+//! Reuses large input directories (*trees*), so that they need not be unpacked for every task.
 //!
-//! A tree is moved into the sandbox for an attempt, and moved out afterwards. Before each use,
-//! every entry is compared with the stamp (file metadata) recorded when it was unpacked. A stamp
-//! includes the change time, which a task cannot set.
+//! A worker's *slot* runs one task attempt at a time, and keeps its own copy of each tree. The copy
+//! is moved into the sandbox for an attempt, and moved out afterwards.
+//!
+//! A task may modify the copy. Before each reuse, every entry is therefore compared with its
+//! *stamp*: the file metadata recorded when it was unpacked. A task cannot hide a modification,
+//! because the stamp includes the change time (ctime), which a task cannot set.
 
 use std::collections::BTreeSet;
 use std::ffi::{CStr, CString};
@@ -52,7 +54,7 @@ struct TreeEntry {
 #[derive(Clone, Copy)]
 pub(super) struct TreeDirectories<'a> {
     pub slot: BorrowedFd<'a>,
-    /// The working directory of the run.
+    /// The task's working directory in the sandbox.
     pub work: BorrowedFd<'a>,
 }
 
@@ -137,8 +139,8 @@ impl SlotTrees {
     /// Moves the trees out of the sandbox for later reuse. A tree is left behind if the attempt has
     /// added or removed any of its entries.
     ///
-    /// All of the task's processes must be dead. Older idle trees are evicted while the total
-    /// exceeds `bytes_max`.
+    /// All of the task's processes must be dead. Trees that were already idle are evicted, oldest
+    /// first, while the idle trees exceed `IDLE_MAX` or `bytes_max`.
     pub fn reclaim(&mut self, dirs: TreeDirectories<'_>, bytes_max: u64) -> io::Result<()> {
         let older_tree_count = self.idle.len();
         for tree in std::mem::take(&mut self.placed) {
@@ -201,6 +203,7 @@ impl SlotTree {
 
     /// Moves a tree out of the sandbox, unless an entry was added or removed.
     fn move_out(mut self, dirs: TreeDirectories<'_>) -> io::Result<Option<Self>> {
+        // Adding or removing an entry changes its directory's stamp. `move_in` checks the files.
         let mut directories = self
             .entries
             .iter()

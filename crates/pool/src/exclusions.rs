@@ -1,9 +1,9 @@
 //! Keeps a pool's jobs off the hosts that the waiting tasks exclude. For example, if the tasks must
 //! not run on `node7`, a worker on that node would only sit idle.
 //!
-//! A pool skips the excluded hosts that it knows by name, and asks the batch system to skip them
-//! too. This is not always enough, because ssh may use another name for a host and some systems
-//! cannot exclude hosts.
+//! A pool starts workers in *jobs*. If it chooses the hosts itself, as an SSH pool does, it skips
+//! the excluded names. Otherwise it asks the batch system to skip them. This is not always enough,
+//! because ssh may use another name for a host and some batch systems cannot exclude hosts.
 //!
 //! The pool therefore also watches for a worker that stays idle although the waiting tasks would
 //! fit it. The pool assumes that this worker's host is excluded, and stops starting similar workers
@@ -94,8 +94,8 @@ impl Pool {
             self.unserved_for(tasks)
                 .filter(|exclusion| exclusion.host.as_deref() == host)
         };
-        // Require two idle jobs if the batch system chooses hosts, because the second job may land
-        // on a different host.
+        // If the batch system chooses hosts, one idle job is not enough evidence, because the next
+        // job may land on a host that is not excluded.
         let workers_stayed_idle =
             matching().any(|exclusion| exclusion.host.is_some() || exclusion.idle_jobs.len() > 1);
         if is_excluded_by_name || workers_stayed_idle {
@@ -172,7 +172,8 @@ impl Pool {
 /// assumed to be excluded. This time must be shorter than the worker's idle timeout.
 const IDLE_MIN_MS: u64 = 2_000;
 const IDLE_MAX_MS: u64 = 10_000;
-/// How long an exclusion inferred from idle workers is remembered, because the cluster may change.
+/// How long an exclusion inferred from idle workers is remembered. It must expire eventually,
+/// because the cluster may change.
 const IDLE_EXCLUSION_TTL_MS: u64 = 6 * 3_600_000;
 /// How long a refusal is remembered. This is short because a retry uses no compute time.
 const REFUSAL_TTL_MS: u64 = 5 * 60_000;

@@ -16,7 +16,8 @@
 //! worker has left or is unreachable, the workers below it use their next ancestor instead.
 //!
 //! If one of a new worker's ancestors has left, the new worker takes that ancestor's place.
-//! Otherwise the top of the tree would empty out, and all workers would download from the source.
+//! Without this rule, the top of the tree would empty out, and all workers would download from the
+//! source.
 //!
 //! This module only chooses the peers. The IO driver or the simulator performs the transfers.
 
@@ -49,7 +50,7 @@ impl BroadcastTrees {
     /// port is 0. Returns up to `SITE_PEERS_MAX` workers to download from, best first. If the list
     /// is empty, the worker downloads from the source.
     ///
-    /// Costs O(log n), and more for each worker for which `is_connected` is false.
+    /// Takes O(log n) steps and calls to `is_connected` for a tree of n workers.
     pub fn join(
         &mut self,
         digest: Digest,
@@ -61,8 +62,8 @@ impl BroadcastTrees {
         let tree = self.trees.entry((digest, worker.site.clone())).or_default();
         tree.last_used = self.clock;
         if tree.workers.len() >= CHILDREN_MAX {
-            // Start a new tree, because most of these workers have left by now. This costs the
-            // source only a few extra copies.
+            // Bound the tree's size by starting anew. The tree also lists departed workers, and at
+            // this size most have probably left. This costs the source only a few extra copies.
             (tree.workers, tree.numbers) = Default::default();
         }
         let number = tree.add(&worker.name, address, &is_connected);
@@ -231,6 +232,7 @@ mod tests {
         assert_eq!(peers_for(13, address(13), 5), "w1");
         assert_eq!(peers_for(6, address(6), 99), "w0", "w2 has port 0");
         assert_eq!(peers_for(6, address(6), 0), "", "no peer can serve w6");
+        // A worker with a loopback address is not paired with workers that have other addresses.
         assert_eq!(peers_for(13, SocketAddr::from(([127, 0, 0, 1], 9)), 99), "");
     }
 
@@ -249,6 +251,7 @@ mod tests {
             trees.join(FILE_DIGEST, &elsewhere, address(3), |_| true),
             []
         );
+        // Requests for many different files do not let the number of trees grow without limit.
         for number in 0..2 * TREES_MAX {
             let mut digest = FILE_DIGEST;
             digest.0[..8].copy_from_slice(&number.to_le_bytes());

@@ -5,11 +5,12 @@
 //! certificate authority. After the handshake each side checks the other's role. A peer with the
 //! wrong role is logged and disconnected with a [`CloseCode`].
 //!
-//! A parent and child have two kinds of connection, distinguished by their ALPN names. The
-//! *control* connection has one stream of frames, opened by the dialer. The *bulk* connection has
-//! one stream per transfer, opened by either side. The connections are independent, so a broken
-//! transfer does not affect frames. Where UDP is blocked, packets are tunnelled through TCP. Large
-//! files may use a [`TcpTransfer`] beside the bulk connection.
+//! An established connection is a `Link`, and its ALPN name tells its purpose (`LinkKind`). A
+//! parent and child use a *control* connection for protocol messages (frames), and a separate
+//! *bulk* connection for files, so that a broken transfer does not affect frames.
+//!
+//! Where UDP is blocked, packets are tunnelled through TCP. Large files may use a [`TcpTransfer`]
+//! beside the bulk connection.
 //!
 //! This module does not look at frames. The code that uses a [`Link`] checks them, their versions
 //! and the sender's permissions.

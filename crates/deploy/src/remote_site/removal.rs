@@ -1,8 +1,10 @@
 //! The remote side of `muster site remove`.
 //!
-//! The site is first drained: it stops starting tasks, and delivers the results in its spool (the
-//! foreman's store of undelivered results). Then its services and keys are removed. A drain is
-//! requested with a `StopOrder`, a file in the state directory that the foreman polls.
+//! The site is first drained by writing a `StopOrder`, a file that its foreman polls. The foreman
+//! stops starting tasks, and empties its *spool*, the store of results that it has yet to deliver.
+//!
+//! Then the site's services and keys are removed. Besides the foreman and its worker pools, a site
+//! may run standby masters and a replica of the catalog (the directory of projects and sites).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -73,7 +75,8 @@ pub fn list_standbys(site: &Site) -> Result<Vec<Standby>, CommandError> {
     Ok(standbys)
 }
 
-/// Returns the masters that run with the key of the site's standby.
+/// Returns all masters installed in this account if the account's master key was issued for this
+/// site, and otherwise none.
 fn standby_masters(site: &Site) -> Result<Vec<Daemon>, CommandError> {
     if !has_role(site, Role::Master) {
         return Ok(Vec::new());
@@ -164,7 +167,8 @@ fn wait_until_empty(site: &Site) -> Result<(), CommandError> {
             ))
             .into());
         }
-        // This write fails once the user has interrupted the command, which aborts the drain.
+        // Write to stdout, which leads back to the user's command. If the user has interrupted that
+        // command, the write fails and aborts the drain.
         super::protocol::keep_alive().map_err(super::stdout_error)?;
         if clock.now() >= next_message {
             notify(&Notice::Draining { message });

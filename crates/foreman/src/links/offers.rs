@@ -1,7 +1,10 @@
 //! Sums the children's resource offers into the offer that the foreman makes to its parents.
 //!
-//! An offer is a histogram of *shapes*, where a shape is the resources of one worker. A process is
-//! *stalled* while its disk does not respond. A child is *quarantined* after repeated failures.
+//! An offer counts the workers of each *shape*, which is the resources of one worker: for example,
+//! 10 workers with 4 cores and 2 workers with 64 cores.
+//!
+//! A child is left out of the sum while it is disconnected, or *quarantined* after repeated
+//! failures. A *stalled* child, whose disk does not respond, is left out once it holds no leases.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,14 +20,14 @@ use crate::files::full_disk::DiskPressure;
 use crate::links::site_links::SiteLinks;
 use crate::links::site_rules::SitePolicy;
 
-/// Each child's offer, and the sum of the offers. Disconnected and quarantined children are left
-/// out of the sum. An update takes time linear in the number of the child's shapes.
+/// Each child's offer, and the sum of the offers. An update takes time linear in the number of the
+/// child's shapes.
 #[derive(Debug, Default)]
 pub(crate) struct ChildOffers {
     children: BTreeMap<ChildId, ChildOffer>,
-    /// Each child's offer before the site's core limit is applied.
+    /// Each child's offer before it is trimmed to fit the site's limit on cores.
     untrimmed: BTreeMap<ChildId, (LinkId, Offer)>,
-    /// The number of workers of each shape.
+    /// The sum: the number of workers of each shape.
     workers_by_shape: BTreeMap<Resources, u64>,
     /// Whether the sum may have changed since the last offer to parents.
     has_changed: bool,
@@ -89,7 +92,7 @@ impl ChildOffers {
         self.is_stalled
     }
 
-    /// Leaves stalled children out of the sum.
+    /// Leaves the stalled children that hold no leases out of the sum.
     ///
     /// A stalled child stays in the sum while it holds leases, because parents subtract all leases
     /// from the site's offer. For example, a stalled worker holds 4 one-core leases, and a healthy
@@ -127,8 +130,7 @@ impl ChildOffers {
         levels.max().unwrap_or(0)
     }
 
-    /// Returns the distinct connected workers that have features, which are labels that a task can
-    /// require.
+    /// Returns the distinct connected workers that have features.
     fn featured(&self) -> Vec<FeaturedWorker> {
         let connected = self.children.values().filter(|child| child.is_connected);
         let workers: BTreeSet<&FeaturedWorker> =
@@ -200,7 +202,7 @@ impl ChildOffers {
         self.update_child(child, |offer| offer.is_quarantined = is_quarantined);
     }
 
-    /// Removes a child whose grace period has ended.
+    /// Removes a child that has not reconnected within its grace period.
     pub fn remove(&mut self, child: ChildId) {
         self.set_connected(child, false);
         self.children.remove(&child);
@@ -306,7 +308,8 @@ impl ChildOffers {
     }
 }
 
-/// Adds the offer of a connected child to the sum, or subtracts it. A withheld or quarantined child adds nothing.
+/// Adds the offer of a connected child to the sum, or subtracts it. A withheld or quarantined child
+/// adds nothing.
 fn update_sum(
     sum: &mut BTreeMap<Resources, u64>,
     offer: &ChildOffer,

@@ -1,5 +1,8 @@
 //! An application's handle to a queue: its connection, its inputs, and any master and workers that
 //! it started.
+//!
+//! The application refers to a task by its *number* in this queue, which may differ from the id
+//! that the master assigns.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -29,7 +32,8 @@ use crate::local::own_workers::{OwnWorkers, check_own_workers};
 use crate::local::scratch::Scratch;
 use crate::{ClientOptions, EmbeddedMaster, MasterUse, ShareDir, issue_user_credentials};
 
-/// A queue of tasks at a master. Any thread may use it. In a forked process its calls fail with [`CallError::Forked`].
+/// A queue of tasks at a master. Any thread may use it. In a forked process its calls fail with
+/// [`CallError::Forked`].
 #[derive(Debug)]
 pub struct QueueHandle {
     state: Arc<QueueState>,
@@ -49,8 +53,9 @@ pub struct QueueHandle {
 /// The parts of an open queue. Fields are dropped in this order.
 #[derive(Debug)]
 struct OpenQueue {
+    /// One group of local foremen and workers for each call to `add_sites`.
     sites: Vec<LocalSites>,
-    /// The workers of each of `sites`.
+    /// The numbers of foremen and workers in each of these groups.
     own_workers: Vec<OwnWorkers>,
     connection: QueueConnection,
     master: Option<EmbeddedMaster>,
@@ -73,11 +78,13 @@ pub(super) struct QueueParts {
     pub address: SocketAddr,
     /// The project, if the master was found by its name.
     pub project: Option<String>,
+    /// Where to look for the master if it stops answering at `address`.
     pub relocation: crate::Relocation,
     /// How long the master may be unreachable, if the application has set a limit.
     pub reconnect_timeout: Option<Duration>,
+    /// The log from which a later process can resume the submitted tasks.
     pub submission_log: Option<PathBuf>,
-    /// Where the master's store is registered, if it is on this host.
+    /// The directory that lists this host's file stores, including the store of a local master.
     pub share_dir: ShareDir,
     /// Whether only the workers that this queue starts can connect to its master.
     pub is_private: bool,
@@ -462,6 +469,7 @@ fn check_counts(task: &NewTask) -> Result<(), CallError> {
         .dependencies
         .iter()
         .map(|dependency| match dependency.first {
+            // Not a range: `last` is a single task id at the master.
             TaskId(0) => 1,
             TaskId(first) => dependency.last.0 - first + 1,
         });

@@ -1,5 +1,8 @@
-//! Detects inputs that an application was still writing when it submitted their task. Work Queue
-//! reads inputs during `wait`, but Muster reads them during `submit`.
+//! Detects inputs that an application was still writing when it submitted their task.
+//!
+//! Work Queue, whose API Muster emulates, reads inputs only during `wait`. An application may
+//! therefore submit a task first and flush its input file afterwards. Muster reads inputs during
+//! `submit`, so that task would get an incomplete file.
 
 use std::collections::BTreeMap;
 use std::fs::{self, Metadata};
@@ -28,6 +31,7 @@ impl OpenInputs {
             };
             for (open_path, stat) in writable_files.get_or_insert_with(files_open_for_writing) {
                 let is_same_file = (stat.dev(), stat.ino()) == (input.dev(), input.ino());
+                // The input may also be a directory that contains the open file.
                 if is_same_file || open_path.starts_with(&path) {
                     let name = if is_same_file { &path } else { &*open_path };
                     self.0

@@ -14,7 +14,7 @@ impl DurableState {
     /// several archives.
     ///
     /// # Errors
-    /// Fails if the task did not return the output, or the output no longer exists.
+    /// Fails if the producer did not return the output, or the output no longer exists.
     pub(crate) fn made_input(&self, dependency: &Dependency) -> Result<Vec<MadeInput>, Failure> {
         let Some(output) = dependency.output() else {
             return Ok(Vec::new());
@@ -23,9 +23,11 @@ impl DurableState {
         let gone_error = || Failure::OutputGone(producer, output.clone());
         let outputs = self.outputs_of(producer).ok_or_else(gone_error)?;
         let mut parts = MadeInput::from_outputs(producer, outputs, dependency)?;
+        // Only the last part has individual files. The other parts are just archives.
         let Some(last_part) = parts.last_mut() else {
             return Ok(parts);
         };
+        // If lost files were recomputed with different contents, use the new files.
         if let Some(updated) = self.recomputed.new_version_of(last_part) {
             *last_part = updated;
         }

@@ -1,5 +1,8 @@
-//! Answers `Inspect` queries from the master's own state: the overview, and task lists by phase or
-//! queue. Queries about the past go to the event log as a `LogQuestion`.
+//! Answers a client's `Inspect` queries from the master's own state: an overview of the project,
+//! and lists of the tasks in one phase (such as running) or in one queue. A queue is a group of
+//! similar waiting tasks in the scheduler.
+//!
+//! Queries about the past go to the event log as a `LogQuestion`.
 
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
 use muster_proto::phase::Phase;
@@ -38,9 +41,10 @@ pub(crate) fn overview(now: Time, status: &StatusView<'_>, explainer: &Explainer
     }
 }
 
-/// Returns the first few queues, and all later queues that are blocked. A queue is a group of
-/// similar waiting tasks in the scheduler. Later queues matter because a task that fits no worker
-/// is often near the end. Costs O(children + queues) per queue, regardless of its length.
+/// Returns the first few queues, and any later queues that are blocked, for example because their
+/// tasks fit no worker. Such queues are often near the end of the scheduler's list.
+///
+/// Costs O(children + queues) per queue, regardless of the queue's length.
 fn waiting_queues(now: Time, explainer: &Explainer<'_>) -> Vec<WaitingQueue> {
     let sched = &explainer.leases.sched;
     let queues = sched.queues().take(QUEUES_EXAMINED_MAX).enumerate();
@@ -91,8 +95,9 @@ pub(crate) fn records_queued_with(
     open_records(view, open.filter(is_in_same_queue))
 }
 
-/// Returns up to `LISTED_MAX` tasks in `range` that may be in `phase`. Returns none for `Done`,
-/// because only the event log has successful tasks.
+/// Returns up to `LISTED_MAX` tasks in `range` that may be in `phase`. For a phase that only
+/// workers know, every leased task is a candidate. Returns none for `Done`, because only the event
+/// log has successful tasks.
 pub(crate) fn records_in(view: PhaseView<'_>, range: TaskRange, phase: Phase) -> Vec<TaskRecord> {
     let (known_state, state) = match phase {
         Phase::Done => return Vec::new(),

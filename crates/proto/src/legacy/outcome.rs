@@ -1,7 +1,10 @@
 //! The format of results in wire versions 1 to 8, and in the journals of the same releases.
 //!
-//! A schema is the version of one payload's format. From schema 7 on, the payload is followed by a
-//! list of extra measurements, one entry per result. `model` is the module with the current types.
+//! The types here convert to and from the current types, which are imported as `model`.
+//!
+//! Independently of the wire version, the payload of each frame or journal record has its own
+//! format number, its *schema*. In schema 7, a payload that contains results is followed by a list
+//! of extra measurements, one entry per result. Earlier schemas lack that list.
 
 use std::sync::Arc;
 

@@ -186,9 +186,9 @@ pub(super) fn temporary_path(path: &Path) -> PathBuf {
 pub(super) enum FileName {
     /// A segment, with generation and number.
     Segment(u64, u64),
-    /// A file that was not completely written.
+    /// A segment or manifest that still has its `.tmp` name.
     Unfinished,
-    /// A file that does not belong to the journal.
+    /// Any other file, including the manifest and the lock file.
     Other,
 }
 

@@ -1,8 +1,10 @@
 //! A bounded pool of threads for calls that may block.
 //!
-//! Tokio's blocking pool is unsuitable for three reasons. All disks would share that one pool. It
-//! panics if it cannot create its first thread. It also waits for stalled calls when the process
-//! exits.
+//! Tokio's blocking pool is unsuitable for three reasons:
+//!
+//! - All disks would share it, so one stalled disk could occupy every thread.
+//! - It panics if it cannot create its first thread.
+//! - It waits for stalled calls when the process exits.
 
 use std::collections::VecDeque;
 use std::ops::{Deref, DerefMut};
@@ -52,6 +54,7 @@ pub struct BlockingTask<T> {
     retry: Option<StartRetry>,
 }
 
+/// Keeps trying to start the pool's first thread, with a pause before each try.
 #[derive(Debug)]
 struct StartRetry {
     pool: Arc<Shared>,
@@ -174,8 +177,8 @@ impl Shared {
             .spawn(move || pool.run_worker_thread());
         state.threads += usize::from(started.is_ok());
         let has_thread = state.threads > 0;
-        // Unlock first, because logging the warning queues a job in the log's pool, which may be
-        // this pool.
+        // Unlock first, because the warning below is written to the log by a job, which may be
+        // queued in this same pool.
         drop(state);
         if let Err(error) = started {
             limits::warn_limit_reached(&error);

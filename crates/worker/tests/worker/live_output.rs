@@ -1,8 +1,7 @@
 //! Tests of a parent's requests for the output of a task that is still running.
 //!
 //! `first(n)` is the first attempt at task `n`, and `template(n, &[])` requests `n` of the worker's
-//! four cores. A task's output cannot be read in its first 20 ms, while other tasks may still be
-//! queued in its slot.
+//! four cores. A *run* is the execution of an attempt in one of the worker's slots.
 
 use muster_proto::wire::{
     Frame, OutputChunk, OutputSource, OutputUnavailable, ReadOutput, ReadOutputReply,
@@ -25,6 +24,7 @@ fn worker_with_running_task() -> (Harness, LinkId, RunId) {
     (harness, link, run)
 }
 
+/// Asks for a task's stderr from byte 3 on. Returns the read that the worker starts, if any.
 fn request_read(harness: &mut Harness, link: LinkId, (task, _): TaskAttempt) -> Option<OutputRead> {
     harness.receive(
         link,
@@ -80,6 +80,7 @@ fn output_that_was_read_after_the_end_of_the_run_is_not_returned() {
     let (mut harness, link, run) = worker_with_running_task();
     let read = request_read(&mut harness, link, first(1))
         .expect("the worker reads a running task's output");
+    // The run ends during the read, so the data could come from the next run in the slot.
     harness.succeed(run);
     harness.take_frames(link);
     assert_eq!(
@@ -107,6 +108,8 @@ fn the_output_of_a_run_is_not_read_while_others_may_be_queued_behind_it() {
     let (mut harness, link) = Harness::linked();
     harness.assign(link, &template(1, &[]), &[first(1)]);
     harness.take_frames(link);
+    // No time has passed. During a run's first 20 ms, the worker may queue other runs behind it in
+    // the same slot, and a read could return their output instead.
     assert!(request_read(&mut harness, link, first(1)).is_none());
     assert_eq!(
         harness.take_frames(link),

@@ -56,7 +56,8 @@ pub(crate) struct DownloadDir {
     durability: Durability,
 }
 
-/// A file under a temporary name. It is removed unless [`publish_all`] renames it.
+/// A file under a temporary name. Dropping it removes the file, unless [`publish_all`] has renamed
+/// it or `keep_on_drop` is set. A direct output that was moved here is moved back instead.
 #[derive(Debug)]
 pub(crate) struct TempFile {
     dir: File,
@@ -67,7 +68,7 @@ pub(crate) struct TempFile {
     is_flushed: bool,
     /// Whether the file stays when this value is dropped, so that a later download continues it.
     pub(super) keep_on_drop: bool,
-    /// The last component of the file's name.
+    /// The file's final name within `dir`.
     name: OsString,
     contents: WrittenContents,
     /// The original path, if the file is a direct output.
@@ -85,7 +86,7 @@ pub(crate) struct TempFile {
 enum WrittenContents {
     /// The bytes are hashed as they are written.
     Hashed(Box<blake3::Hasher>),
-    /// The file was moved here, and has the digest that the worker computed.
+    /// The file is a direct output that was moved here. It has the digest that the worker computed.
     Moved(Digest),
 }
 
@@ -174,8 +175,9 @@ impl DownloadDir {
         }
     }
 
-    /// On a network file system, flushes a complete file now, while other threads wait for the
-    /// directory lock. On a local disk it is faster to let [`publish_all`] sync all files together.
+    /// On a network file system, flushes a complete file now. The flush then overlaps with the
+    /// other threads' creation of files, which the kernel runs one at a time per directory. On a
+    /// local disk it is faster to let [`publish_all`] sync all files together.
     pub(crate) fn flush_early(&self, mut file: TempFile) -> io::Result<TempFile> {
         if self.is_remote {
             publish::flush(&file.file, self.durability)?;
@@ -202,7 +204,7 @@ impl DownloadDir {
         name: &RelPath,
         attributes: FileAttributes,
     ) -> io::Result<()> {
-        let dir = self.open_parents(name.as_str())?;
+        let dir = self.open_or_create_dir(name.as_str())?;
         if !has_default_mode(attributes) {
             let mode = Mode::from_raw_mode(u32::from(attributes.mode));
             rustix::fs::fchmod(&dir, mode)?;
@@ -225,7 +227,7 @@ impl DownloadDir {
             .as_str()
             .rsplit_once('/')
             .unwrap_or(("", name.as_str()));
-        let dir = self.open_parents(parent)?;
+        let dir = self.open_or_create_dir(parent)?;
         let file_name = os_text::decode(file_name);
         if rustix::fs::readlinkat(&dir, &*file_name, Vec::new())
             .is_ok_and(|existing_target| existing_target.as_bytes() == target)
@@ -263,7 +265,7 @@ impl DownloadDir {
             .as_str()
             .rsplit_once('/')
             .unwrap_or(("", name.as_str()));
-        let mut dir = self.open_parents(parent)?;
+        let mut dir = self.open_or_create_dir(parent)?;
         let mut file_name = OsString::from_vec(os_text::decode(file_name).into_owned());
         for _ in 0..LINKS_MAX {
             let Ok(target) = rustix::fs::readlinkat(&dir, &file_name, Vec::new()) else {
@@ -282,7 +284,7 @@ impl DownloadDir {
     }
 
     /// Opens the directory `name`, and creates missing components.
-    fn open_parents(&self, name: &str) -> io::Result<OwnedFd> {
+    fn open_or_create_dir(&self, name: &str) -> io::Result<OwnedFd> {
         let mut dir = self.dir.try_clone()?;
         for part in name.split('/').filter(|part| !part.is_empty()) {
             let part = os_text::decode(part);
@@ -671,6 +673,7 @@ mod tests {
             file.finish(digest(text.as_bytes()))
                 .expect("the file is written");
         };
+        // Three tasks return `log`. Task 2's contents differ, so its file gets the suffix `.t2`.
         place(1, "log", "one");
         place(2, "log", "two");
         place(3, "log", "one");
@@ -679,8 +682,8 @@ mod tests {
             !dir.path().join("log.t3").exists(),
             "an identical result gets no separate file"
         );
-        // Write until the timestamp advances, because the file system's clock only ticks every few
-        // milliseconds.
+        // The user edits `mine` during the run. Repeat the edit until its timestamp advances,
+        // because the file system's clock only ticks every few milliseconds.
         let edit = || {
             fs::write(dir.path().join("mine"), "edited").expect("a file");
             let metadata = fs::metadata(dir.path().join("mine")).expect("a file");
@@ -693,6 +696,7 @@ mod tests {
             (read("mine"), read("mine.t1")),
             ("edited".into(), "result".into())
         );
+        // `old` has not changed since the run began, so it may be overwritten.
         place(1, "old", "new");
         assert_eq!(read("old"), "new");
     }

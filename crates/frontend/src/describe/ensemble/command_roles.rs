@@ -1,6 +1,8 @@
 //! Heuristics for how a command uses files and variables: what it redirects to, executes and reads.
 //!
-//! `task_versions` uses them to decide whether a task is out of date.
+//! When a run is resumed, the module `task_versions` uses them to decide which tasks are out of
+//! date. An `Ensemble` is the list of tasks that one command line expands to, one task per row of
+//! arguments. A task's `position` is its index in that list.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::env;
@@ -11,7 +13,7 @@ use super::Ensemble;
 use crate::describe::sandbox_path::local_path;
 
 impl Ensemble {
-    /// Returns the targets of all `>` redirections in the tasks' commands.
+    /// Returns the targets of all `>` redirections in the first `CHECKED_ROWS_MAX` commands.
     pub(crate) fn redirected_paths(&self) -> BTreeSet<String> {
         let mut paths = BTreeSet::new();
         for row in self.first_rows() {
@@ -117,6 +119,8 @@ impl Ensemble {
         let mut values = BTreeMap::from_iter(
             variables.filter_map(|name| Some((format!("${name}"), env::var_os(name)?))),
         );
+        // A library's `map` call may pass inputs that are not files, such as bytes in memory. Add
+        // their digest, so that a change in them is detected like a change in a variable.
         if let Some(map) = self.map.as_ref().filter(|map| !map.other_inputs.is_empty()) {
             values.insert(
                 "an input from the script".to_owned(),

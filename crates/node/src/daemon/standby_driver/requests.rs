@@ -1,5 +1,8 @@
-//! Serves replication requests on a primary, for example to mirror its state to a standby, to take
-//! a backup, or to change which hosts may run a standby.
+//! Serves `CopyRequest`s on a project's primary master: for example, requests to mirror its state
+//! to a standby master, to take a backup, or to change which hosts may run a standby.
+//!
+//! Each connection carries one request, and the peer's role decides which requests it may make.
+//! `context.feed` is the state that these handlers share with the running master.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -323,7 +326,7 @@ impl Connection {
     /// Checks that the peer's host may run a standby of this project.
     async fn check_standby(&self, host: &str, master: Option<MasterId>) -> Result<(), CopyRefusal> {
         let key = self.link.member_key().ok_or(CopyRefusal::NotOwner)?;
-        if !self.is_allowed_standby() && !self.has_authority_key(key).await {
+        if !self.is_listed_or_own_host() && !self.has_authority_key(key).await {
             let now = self.context.clock.now();
             let previous_refusal =
                 self.context
@@ -349,15 +352,16 @@ impl Connection {
         }
     }
 
-    /// Returns whether the peer's host is an allowed standby host or has the same key as this host.
-    fn is_allowed_standby(&self) -> bool {
+    /// Returns whether the peer's host is on the allowed list or has the same key as this host.
+    fn is_listed_or_own_host(&self) -> bool {
         let key = self.link.member_key();
         key == self.context.own_key
             || key.is_some_and(|key| self.context.settings().standby_hosts.contains(&key))
     }
 
-    /// Returns whether both this host and the peer's host hold the federation's authority key,
-    /// which grants all rights in every project.
+    /// Returns whether the peer's host holds the federation's authority key, which grants all
+    /// rights in every project. The check needs the authority's member list, so the result is false
+    /// unless this host holds that key too. `key` is the peer's member key.
     async fn has_authority_key(&self, key: Digest) -> bool {
         let dir = self.context.keys_dir.clone();
         // Exclude invited hosts: the authority signs their certificates too, but they do not hold
@@ -368,6 +372,7 @@ impl Connection {
                 .is_ok_and(|members| members.iter().all(|member| member.key != key)),
             Ok(Keys::Joined(_)) | Err(_) => false,
         };
+        // A certificate without a host key was issued directly by the authority.
         self.link.host_key().is_none()
             && key_files::pool().run(is_not_invited).await.unwrap_or(false)
     }
@@ -417,7 +422,7 @@ impl Connection {
         tokio::select! {
             () = read_progress => {}
             _ = self.send_signals(send_stream, command_receiver) => {}
-            _ = self.send_items(resume_after) => {}
+            _ = self.send_state(resume_after) => {}
         }
         Err(Failure::Interrupted)
     }
@@ -431,10 +436,10 @@ impl Connection {
     ) -> Result<(), TransferError> {
         // Raise the priority, so that signals do not queue behind a large file.
         send_stream.set_priority(1).ok();
-        let was_allowed = self.is_allowed_standby();
-        // `was_allowed` is false for a host that was admitted because it holds the authority key.
+        let was_listed = self.is_listed_or_own_host();
+        // `was_listed` is false for a host that was admitted because it holds the authority key.
         // Such a host was never on the allowed list, so changes to the list do not end this loop.
-        while self.is_allowed_standby() || !was_allowed {
+        while self.is_listed_or_own_host() || !was_listed {
             let signal = match timeout(HEARTBEAT_INTERVAL, commands.recv()).await {
                 Ok(None) => break,
                 Ok(Some(LinkCommand::AskToTakeOver)) => Signal::TakeOver,
@@ -444,13 +449,15 @@ impl Connection {
             };
             write_message(send_stream, &signal).await?;
         }
-        if was_allowed && !self.is_allowed_standby() {
+        if was_listed && !self.is_listed_or_own_host() {
             self.context.feed.lock().is_standby_denied = true;
         }
         Ok(())
     }
 
-    async fn send_items(&self, resume_after: Option<Lsn>) -> Result<(), TransferError> {
+    /// Accepts a second stream, on which the standby lists the files that it already has. Then
+    /// sends the master's records and the missing files on that stream.
+    async fn send_state(&self, resume_after: Option<Lsn>) -> Result<(), TransferError> {
         let (mut send_stream, mut recv_stream) = self
             .link
             .accept()

@@ -9,6 +9,7 @@ use serde_json::json;
 use super::*;
 use crate::run::{Candidate, PlacementPolicy};
 
+/// The base scenario. It ends inside a `[[work]]` table, to which tests append their keys.
 const SITES: &str = r#"
 costs = "measured"
 [[master]]
@@ -60,22 +61,23 @@ fn as_wfformat(graph: &[GraphTask]) -> String {
 #[test]
 fn graph_makespan_is_critical_path_or_serial_time() {
     for seed in 0..12 {
-        let (mut rng, mut graph, mut ends) = (Rng::new(seed), Vec::new(), Vec::<u64>::new());
+        let (mut rng, mut graph, mut earliest_ends_s) =
+            (Rng::new(seed), Vec::new(), Vec::<u64>::new());
         for n in 0..20 {
             let predecessors = Vec::from_iter((0..n).filter(|_| rng.below(6) == 0));
             let seconds = rng.between(300, 3_000);
-            ends.push(
+            earliest_ends_s.push(
                 seconds
                     + predecessors
                         .iter()
-                        .map(|task| ends[*task as usize])
+                        .map(|task| earliest_ends_s[*task as usize])
                         .max()
                         .unwrap_or(0),
             );
             graph.push((seconds, predecessors));
         }
         let (critical_path, serial_s) = (
-            ends.into_iter().max().unwrap(),
+            earliest_ends_s.into_iter().max().unwrap(),
             graph.iter().map(|step| step.0).sum(),
         );
         let text = format!("{SITES}from = 'graph'\nsite_outputs = {}", seed % 2 == 0);
@@ -84,7 +86,8 @@ fn graph_makespan_is_critical_path_or_serial_time() {
             as_table(&graph, "inputs"),
             as_wfformat(&graph),
         ] {
-            // `workers` replaces the 40 in the scenario's `total_workers = 40`.
+            // With the scenario's 40 workers, none of the 20 tasks waits for a worker. With the 40
+            // replaced by 1, the tasks run one after another.
             for (workers, expected_s) in [("40", critical_path), ("1", serial_s)] {
                 let report =
                     traces::simulate_with_files(&text.replace("40", workers), &[("graph", &list)]);
@@ -116,8 +119,9 @@ fn a_task_reads_a_file_whose_writer_has_ended_before_its_submit() {
         )
     };
     // The first task writes the 10-byte file `f`. The second is submitted at 500 s, reads `f` and
-    // runs for 100 s. Then test a chain of 301 tasks, each reading `f0` and the previous output.
+    // runs for 100 s.
     assert_near(run_rows("0,100,,f=10\n500,100,f,").makespan_s, 600.0, 0.01);
+    // A task writes `f0`. Each of 300 further tasks reads `f0` and the previous task's output.
     let chain_rows =
         String::from_iter((0..300).map(|n| format!("0,0.001,f0 f{n},f{}=10\n", n + 1)));
     assert_eq!(
@@ -129,6 +133,7 @@ fn a_task_reads_a_file_whose_writer_has_ended_before_its_submit() {
 #[test]
 fn after_key_waits_for_named_category() {
     let text = format!("{SITES}[[work]]\ncategory = 'd'\nafter = 'c'");
+    // The tasks of `c` run for an hour, and then the tasks of `d` for another hour.
     assert_near(
         simulate_with_overrides(&text, "tasks=3 run=1h").makespan_s,
         7_200.0,
