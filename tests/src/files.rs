@@ -162,7 +162,8 @@ fn workers_of_a_site_take_a_large_file_from_each_other() {
     );
     let result = fixture.run(line, LONG).ended_with(0);
     assert_eq!(result.stdout, site.input_checksum.repeat(6));
-    // The status counts only open connections, so this number restarts when the workers exit.
+    // The number of copies that the foreman has sent. The status counts only open connections, so
+    // the number returns to zero when the workers exit.
     let copies = || site.status()["sent_bytes"].as_f64().expect("a number") / INPUT_BYTES as f64;
     let copies_for_six = copies();
     assert!(
@@ -211,6 +212,7 @@ fn an_output_that_stays_at_its_site_is_an_input_at_any_site() {
     let submit = |options: &str, script| submit(&fixture, &address, options, script);
     let make = "head -c 9000000 /dev/urandom > large; cksum < large";
     let producer = submit("--prefer b --output-at-site large", make);
+    // For each output that stays at the site, `staying` has a name that `--input` accepts.
     let input = format!(
         "{}=in",
         producer["staying"]["large"].as_str().expect("a name")
@@ -273,19 +275,21 @@ fn damaged_files_of_a_cache_reach_no_task() {
     let fixture = Fixture::new();
     let mut site = Site::new(&fixture);
     let foreman = site.foreman.address();
-    let mut first = Daemon::worker(&fixture, "w1", &foreman, 1);
+    let mut old_worker = Daemon::worker(&fixture, "w1", &foreman, 1);
     site.read_input(2);
-    assert!(first.stop().success());
+    assert!(old_worker.stop().success());
+    // Damage the site's copy. A new worker has an empty cache, so it requests that copy.
     assert_eq!(damage(&site.foreman.state_dir()), 1);
-    let second = Daemon::worker(&fixture, "w2", &foreman, 1);
+    let new_worker = Daemon::worker(&fixture, "w2", &foreman, 1);
     site.read_input(2);
     let damaged_count = site.status()["cache"]["spoiled"].as_u64();
     assert_eq!(damaged_count, Some(1), "{}", site.status());
-    assert!(damage(&second.state_dir()) > 0);
+    // Now damage the worker's own copy.
+    assert!(damage(&new_worker.state_dir()) > 0);
     site.read_input(2);
 }
 
-/// Starts a foreman that does not share the master's files on disk.
+/// Starts a foreman that cannot take files from the master's disk, as if it were on another host.
 fn foreman_without_share<'a>(fixture: &'a Fixture, master: &str) -> Daemon<'a> {
     let line = format!("foreman --site campus --parent {master} --share none");
     Daemon::listening(fixture, "foreman-campus", line)
@@ -376,6 +380,8 @@ fn workers_receive_an_input_while_its_site_downloads_it() {
     let mut foreman = foreman_without_share(&fixture, &address);
     let worker = Daemon::worker(&fixture, "w1", &foreman.address(), 1);
     let file_contents = Arc::new(Rng::new(12).bytes(INPUT_BYTES as u64));
+    // The submitter downloads the whole file. The site's download pauses halfway until
+    // `gate.wait()`, and the worker must receive a quarter of the file before that.
     let gate = Arc::new(Barrier::new(2));
     let halted = Reply::Paused(
         Arc::clone(&file_contents),

@@ -10,17 +10,17 @@ pub enum Step {
     Joined(Peer),
     /// A daemon is ready.
     Daemon(Started),
-    /// This master's service was restarted, so that it registers with a new catalog.
+    /// The master that runs as `service` was restarted, so that it registers with a new catalog.
     CatalogAdopted {
         service: String,
     },
-    /// The site may hold `hours` of tasks to run while its master is unreachable. `rules` is the
-    /// path of the site's rules file.
+    /// The site may hold a reserve of `hours` of tasks, to run while its master is unreachable.
+    /// `rules` is the path of the site's rules file.
     ReserveSet {
         hours: u32,
         rules: String,
     },
-    /// The foreman makes data available to tasks. Holds its arguments, such as `--data=NAME=DIR`.
+    /// The foreman offers data to tasks through these arguments, such as `--data=NAME=DIR`.
     DataOffered(Vec<String>),
     /// The foreman no longer has these data arguments.
     DataWithdrawn(Vec<String>),
@@ -34,7 +34,7 @@ pub enum Step {
     NoPool {
         is_requested: bool,
     },
-    /// The site has another pool of this name, which keeps running unchanged.
+    /// The site also has the named pool, which keeps running unchanged.
     OtherPoolKept(String),
     /// The site serves only the projects that match `pattern`.
     ProjectsRestricted {
@@ -49,8 +49,8 @@ pub enum Step {
         site: String,
         problem: SiteProblem,
     },
-    /// The account that runs this site's standby master was given the same rights as the project's
-    /// owner.
+    /// The account that runs this site's standby master became a deputy: it has the same rights as
+    /// the project's owner.
     DeputyAdded {
         site: String,
     },

@@ -26,7 +26,8 @@ id!(
 );
 id!(
     /// A random id that a master chooses each time it starts. Two copies of a master's state may
-    /// issue the same `TaskId`, so only both ids together identify a task unambiguously.
+    /// issue the same `TaskId`, so a task is unambiguous only together with the incarnation that
+    /// issued its id.
     Incarnation(u64), "i"
 );
 id!(
@@ -54,12 +55,13 @@ id!(
 );
 
 id!(
-    /// Identifies a master's state directory. A copy of the directory has a different id.
+    /// Identifies one copy of a master's state directory. The original and each copy have different
+    /// ids.
     CopyId(u64), "c"
 );
 id!(
-    /// A random id for one replication stream from a primary to a standby. Each stream begins with
-    /// a snapshot.
+    /// A random id for one stream that mirrors a primary master's state to its standby. Each stream
+    /// begins with a snapshot.
     MirrorId(u64), "r"
 );
 

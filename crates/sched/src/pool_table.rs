@@ -69,8 +69,8 @@ impl PoolTable {
     /// Replaces the pool report from `link`.
     ///
     /// A foreman may only report on its own site and the sites below it. Any other site name is
-    /// replaced with the foreman's site. If the sender is not a child, its worker counts are set to
-    /// zero.
+    /// replaced with the foreman's site. The process that submits a pool's batch jobs also sends
+    /// reports. It has no workers below it, so its worker counts are set to zero.
     pub fn set_reported(&mut self, link: LinkId, mut frame: Pools, children: &ChildRegistry) {
         let foreman = children
             .child_at(link)

@@ -6,10 +6,12 @@
 //! segments, called a generation. Masters, foremen and the catalog use this format;
 //! `crates/store/README.md` specifies it byte by byte.
 //!
-//! Nothing is acknowledged before its record is durable. After a failed write or fsync, the
-//! descriptor is never used again; the batch stays in memory and is written to a new segment. An
-//! incomplete last write (a torn tail) is truncated and reported. If earlier records are damaged,
-//! opening fails and the journal is left unchanged.
+//! Appended records collect in memory, and a commit writes them as one batch. If the write or the
+//! fsync fails, that file descriptor is never used again, and the next commit writes the batch to a
+//! new segment.
+//!
+//! Opening a journal truncates and reports an incomplete last write (a torn tail). If earlier
+//! records are damaged, opening fails and the journal is left unchanged.
 //!
 //! The caller defines the payloads and their versions, and decides when to commit and compact.
 
@@ -52,7 +54,7 @@ pub struct Recovery {
     pub records: u64,
     /// The last record of the journal; `Lsn(0)` if there has never been one.
     pub last: Lsn,
-    /// The torn tail that was removed, if any. It was never acknowledged.
+    /// The torn tail that was removed, if any. No commit had confirmed it.
     pub torn: Option<Torn>,
 }
 

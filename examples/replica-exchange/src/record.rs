@@ -21,7 +21,9 @@ pub struct Record {
     last_result: f64,
     end: f64,
     events: Vec<Event>,
+    /// How folded the protein is at each temperature. See `add_contacts`.
     contacts: Vec<Statistics>,
+    /// The wall-clock run times of tasks.
     walls: Statistics,
     failures: Vec<String>,
     status: StatusReply,
@@ -95,6 +97,7 @@ impl Record {
     /// Updates the worker counts, restarts and lost attempts from the master's status.
     pub fn add_status(&mut self, now: Time, status: StatusReply) {
         let time_s = seconds(now);
+        // The epoch changes when the master restarts. It is 0 until the first status arrives.
         if self.status.epoch != 0 && self.status.epoch != status.epoch {
             self.earlier_counts.add(&self.status);
             self.status = StatusReply::default();
@@ -204,7 +207,7 @@ impl Record {
         self.walls.count()
     }
 
-    /// Returns the run times of tasks in seconds.
+    /// Returns the wall-clock run times of tasks in seconds.
     pub fn walls(&self) -> &Statistics {
         &self.walls
     }

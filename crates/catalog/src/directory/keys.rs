@@ -45,10 +45,10 @@ impl Directory {
         new_member: Option<&Member>,
     ) {
         let first_member_key = member_key(NodeId(0));
-        let gone = |key: &Key| !nodes.iter().any(|node| member_key(*node) == *key);
+        let is_gone = |key: &Key| !nodes.iter().any(|node| member_key(*node) == *key);
         let keys = self.items.range(first_member_key..).map(|(key, _)| key);
         let members = keys.take_while(|key| key.kind == KeyKind::Member);
-        let gone: Vec<Key> = members.filter(|key| gone(key)).cloned().collect();
+        let gone: Vec<Key> = members.filter(|key| is_gone(key)).cloned().collect();
         gone.iter().for_each(|key| self.remove_item(key));
         if let Some(member) = new_member.filter(|member| nodes.contains(&member.node)) {
             let item = self.new_item(requester, Value::Member(member.clone()), None);

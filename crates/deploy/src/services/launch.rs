@@ -72,9 +72,9 @@ impl Launch {
         let started = clock.now();
         self.wait(|| {
             let Some(address) = definition.ready_address() else {
-                // Earlier releases do not report readiness, so treat a different executable as
-                // ready once it has run for `SPAWN_TIMEOUT`. Its address is unknown, and is
-                // returned as "".
+                // A service that uses a different executable may be an earlier release, which never
+                // reports readiness. Treat it as ready once it has run for `SPAWN_TIMEOUT`, and
+                // return "" for its unknown address.
                 let is_running = matches!(definition.location(), Ok(ServiceLocation::Process(_)));
                 return (is_different_executable
                     && is_running

@@ -2,21 +2,21 @@
 //! task runs in the user's own directory, so all its attempts write to the same files.
 //!
 //! Attempts coordinate through the *marker*, a private directory on the user's file system. The
-//! supervisor process that runs an attempt rewrites a heartbeat file there every 10 seconds. To
-//! claim a task, the supervisor hard-links its heartbeat file under the task's name. This link is
-//! the *claim*.
+//! supervisor process that runs an attempt keeps a locked heartbeat file there, and rewrites it
+//! every 10 seconds. To claim a task, the supervisor hard-links its heartbeat file under the task's
+//! name. This link is the *claim*.
 //!
 //! Suppose that attempt B finds a claim of the earlier attempt A. B normally waits until the claim
-//! is gone. If the claim is from the same host and no longer locked, A has exited, so B replaces
-//! the claim. B also replaces a claim that has had no heartbeat for a minute. But then A may only
-//! be suspended, so:
+//! is gone, but replaces it in two cases. If the claim is from the same host and no longer locked,
+//! A has certainly exited. If the claim has had no heartbeat for a minute, A has either died or
+//! been suspended. A suspended attempt is handled as follows:
 //!
 //! 1. B sets the flag `TAKEN_OVER` on A's heartbeat file.
 //! 2. If A resumes, its supervisor sees the flag, and kills A.
 //! 3. A may have overwritten B's outputs, so A's supervisor sets `SPOILED` on B's heartbeat file.
 //!
-//! A spoiled attempt is discarded, and the task runs once more. If B has already released the
-//! claim, A's supervisor reports the overlap to the master instead.
+//! B is then discarded too, and the task runs once more. If B has finished and released its claim
+//! before step 3, A's supervisor reports the overlap to the master instead.
 //!
 //! The two overlap flags, `TAKEN_OVER` and `SPOILED`, are permission bits of the heartbeat file. A
 //! file server applies permission changes at once, and a heartbeat cannot overwrite them.
@@ -211,17 +211,18 @@ impl RunClaim {
         }
         // Read the flags again after the release, to catch a flag that was set just before it.
         match heartbeat.overlap_flags() {
-            marks if marks.is_empty() => {
+            flags if flags.is_empty() => {
                 ClaimEnd::Exclusive((!heartbeat.is_renamed).then_some(heartbeat))
             }
             SPOILED => ClaimEnd::BothStopped,
+            // The remaining cases have `TAKEN_OVER` set.
             _ if self.spoil_successor() == Ok(true) => ClaimEnd::BothStopped,
             _ => ClaimEnd::OtherEnded,
         }
     }
 
-    /// Sets `SPOILED` for the claim's current holder. Returns whether the holder is certain to see
-    /// the flag.
+    /// Sets `SPOILED` for the successor, the attempt that now holds the claim. Returns whether the
+    /// successor is certain to see the flag.
     fn spoil_successor(&self) -> Result<bool, Errno> {
         let open = || {
             rustix::fs::openat(
@@ -243,7 +244,8 @@ impl RunClaim {
         Ok(fetch_overlap_flags(&open()?) == SPOILED)
     }
 
-    /// Returns whether a later attempt at the task has already started. Otherwise records this attempt.
+    /// Returns whether a later attempt at the task has already started. If none has, and this
+    /// attempt is a retry, records its number.
     pub fn is_superseded(&self, attempt_no: AttemptNo) -> bool {
         // An attempt number is the master's epoch, which grows with each restart, and a counter
         // `n`. It is stored as the target of a symbolic link, zero-padded so that the strings sort

@@ -1,9 +1,9 @@
 //! Decides whether an attempt ran out of disk space, regardless of what its program reports, so
 //! that the task can be retried elsewhere (guarantee W4).
 //!
-//! The worker's content store remembers for all slots when the disk was last full. The store's
-//! `record_if_disk_full` tests the disk, updates that time if the disk is full, and returns whether it
-//! is.
+//! Testing the disk after the attempt is not enough, because a task in another slot of the worker
+//! may have freed space by then. Each slot that finds the disk full therefore records the time in
+//! the worker's content store, which all slots share.
 
 use std::io;
 

@@ -20,8 +20,8 @@ pub(super) enum TemplatesPerRequest {
     Several,
 }
 
-/// Splits tasks into batches that each fit a frame. Either all tasks of a batch have keys, or none.
-/// Tasks are grouped by template, in order of first appearance.
+/// Splits tasks into batches that each fit one request. Either all tasks of a batch have keys, or
+/// none. Tasks are grouped by template, in order of first appearance.
 pub(super) fn into_batches(
     tasks: Vec<PendingTask>,
     templates: TemplatesPerRequest,
@@ -33,6 +33,7 @@ pub(super) fn into_batches(
             .last()
             .is_some_and(|last| has_same_template(last, &task));
         let (task_bytes, template_bytes) = (task.body.weight() + KEY_BYTES, task.template.weight());
+        // The size of the last batch if this task joins it.
         bytes += task_bytes + if shares_template { 0 } else { template_bytes };
         let fits = batch
             .last()

@@ -1,5 +1,9 @@
-//! Caches delivered outputs for a while, because a user may wait for a task and then submit another
-//! task that reads its outputs.
+//! Keeps a task's outputs for a while after they were delivered to the user, because the user may
+//! then submit another task that reads them.
+//!
+//! Outputs are evicted when they expire, or oldest first when space is short. The exception is an
+//! output that the retry of a failed task would read. It is *pinned*, and stays until no failed
+//! task needs it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -120,11 +124,9 @@ impl CacheEviction {
         }
     }
 
-    /// Evicts the oldest outputs that exceed the limits, or all outputs if the disk has no space
-    /// for results.
-    ///
-    /// An output is kept if a failed task was still waiting for it, because the task's retry will
-    /// read it.
+    /// Evicts expired outputs, and then the oldest outputs until the cache is within its limits.
+    /// Evicts all outputs if the disk has no space for results. Outputs that a retry would read are
+    /// pinned instead of evicted.
     pub(super) fn evict(
         &mut self,
         now: Time,
@@ -209,7 +211,8 @@ impl DurableState {
     }
 }
 
-/// Returns the outputs that are in the master's own store.
+/// Returns the outputs that are in the master's own store. The others stayed at a site, or were
+/// written directly into a directory that the worker shares with the user (`direct_number`).
 fn stored_files(outputs: &[ReturnedFile]) -> impl Iterator<Item = FileRef> {
     outputs
         .iter()

@@ -1,5 +1,8 @@
 //! A test harness: gives a master inputs, collects its effects, and checks its invariants after
 //! every step.
+//!
+//! Methods that take a link act as the peer on that link: a user, or a child (a worker or foreman).
+//! Files are samples from `muster_testkit`, each identified by a small number.
 
 use std::sync::Arc;
 
@@ -176,6 +179,7 @@ impl Harness {
                     undelivered,
                     ..
                 } = self.counts();
+                // A task is `accounted` once it has an outcome.
                 assert_eq!(submitted, waiting + leased + accounted);
                 assert_eq!(accounted, delivered + undelivered);
                 return;
@@ -310,7 +314,7 @@ impl Harness {
         self.receive(link, samples::offer(cores));
     }
 
-    /// Sends a child's final inventory: the list of all attempts that it holds.
+    /// Sends a child's complete inventory: the list of all attempts that it holds.
     pub fn list_held(&mut self, link: LinkId, held: &[TaskAttempt]) {
         self.send_inventory(link, held, true);
     }
@@ -353,7 +357,8 @@ impl Harness {
         );
     }
 
-    /// Submits a task whose input `in` is the sample file `output` of task `producer`.
+    /// Submits a task that reads an output of task `producer` as its input `in`. `output` is the
+    /// number of the sample file.
     pub fn submit_reader(&mut self, template: Template, producer: u64, output: u8) {
         let path = |name: &str| RelPath::new(name).expect("the path is valid");
         let dependency = Dependency {
@@ -446,7 +451,7 @@ impl Harness {
         }
     }
 
-    /// Acknowledges, as `user`, that the outcomes of `tasks` have arrived.
+    /// Confirms, as `user`, that the outcomes of `tasks` were delivered.
     pub fn deliver(&mut self, user: LinkId, tasks: &[u64]) {
         self.receive(
             user,

@@ -44,9 +44,11 @@ async fn check_corrupt_contents(large_size: usize) {
     );
     let small = store_bytes(&master.store, &small);
 
+    // Send one of the large files while it is still intact.
     start_fetch(&other, other_to_master, already_sent, large_size).await;
     expect_fetch_end(&mut other, already_sent, FetchResult::Stored).await;
-    // Delete one file's stored hash tree, to simulate an interrupted writer or a full disk.
+    // The other large file loses the hash tree with which transfers are verified, as it would after
+    // an interrupted write or on a full disk.
     let name = never_sent.to_string();
     let proofs_dir = master.store.root().join("proofs").join(&name[..1]);
     fs::remove_file(proofs_dir.join(name)).expect("the hash tree exists");
@@ -62,7 +64,8 @@ async fn check_corrupt_contents(large_size: usize) {
     ] {
         start_fetch(&worker, to_master, digest, length).await;
         expect_fetch_end(&mut worker, digest, expected).await;
-        // Skip other inputs, because every failed stream reports its file again.
+        // Wait until the master is told that this file is missing. Reports about the previous file
+        // may come first, because each failed stream causes a report.
         while !matches!(master.next_input().await, Input::Missed { digest: missed } if missed == digest)
         {
         }

@@ -9,13 +9,13 @@ use muster_proto::Digest;
 use super::{Cache, OBSOLETE};
 
 impl Cache {
-    /// Returns the size up to which prefetching may fill the cache: three quarters of the limit.
-    /// The rest is left for results and recently used files.
+    /// Returns the size up to which the reserve's inputs may fill the cache: three quarters of the
+    /// limit. The rest is left for results and recently used files.
     pub fn reserve_bytes_max(&self) -> u64 {
         self.limit.bytes_max() / 4 * 3
     }
 
-    /// Whether there is space to prefetch another file of this size.
+    /// Whether the cache can spare the space to prefetch another file of this size.
     pub fn can_spare(&self, bytes: u64) -> bool {
         self.pinned_bytes + self.retained_bytes + bytes <= self.reserve_bytes_max()
     }

@@ -1,5 +1,8 @@
-//! Runs the chaos tests. Checks that they are deterministic, pass for all profiles, and detect
-//! every mutant (a deliberately injected bug).
+//! Runs the chaos tests: simulations with random faults, each generated from a seed and a profile
+//! (a named set of parameters). Checks that they are deterministic, pass for all profiles, and
+//! detect every mutant (a deliberately injected bug).
+//!
+//! The prefixes `t1_` and `q1_` name guarantees in `docs/reference/guarantees.md`.
 
 mod control;
 mod mutants;
@@ -210,7 +213,7 @@ fn describe_first_failure(report: &ChaosReport) -> String {
         .collect()
 }
 
-/// Regression seeds. Each exposed a rare bug, involving:
+/// Runs seeds that have exposed rare bugs. The bugs involved:
 /// - a write to a full cache
 /// - a lease left behind by a rejected report
 /// - a lost output that reappeared as site data

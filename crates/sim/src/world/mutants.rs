@@ -22,7 +22,7 @@ use crate::world::World;
 pub enum Mutant {
     /// A master sends frames and deletes files without waiting for its journal.
     AckBeforeDurable,
-    /// A foreman acknowledges a worker's result before its spool is durable.
+    /// A foreman acknowledges a worker's result before the result is durable in its spool on disk.
     AckBeforeSpooled,
     /// Some of a master's records are not written, so replaying its journal gives a different
     /// state.
@@ -49,11 +49,11 @@ pub enum Mutant {
     IgnoreCancel,
     /// Workers advertise twice their real resources.
     OfferTooMuch,
-    /// A store deletes some files that a task has just fetched.
+    /// A worker's store deletes some files that were just fetched and pinned for a task.
     ForgetPinned,
     /// A failed fetch is reported as successful.
     UnverifiedFetch,
-    /// Silent links never time out.
+    /// Silent links never reach their idle timeout.
     NeverIdle,
     /// Attempts lost to a host fault are blamed on their tasks.
     BlameForHost,
@@ -92,11 +92,11 @@ pub enum Mutant {
     PinInputs,
     /// A master does not move retained outputs away from a site whose disk is full.
     PinSiteOutputs,
-    /// A parent does not learn which tasks wait below a foreman, and recalls none of them.
+    /// A foreman's backlog of waiting tasks is hidden from its parent, which therefore recalls none
+    /// of them.
     HideBacklog,
     /// A process is not told that its disk has stalled.
     IgnoreStall,
-
     /// A parent blames the task for a program that is missing on a host.
     BlameForProgram,
 }
@@ -295,7 +295,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     }
 
     /// Returns whether the `PinInputs` mutant suppresses a disk-full error. It does so when `actor`
-    /// fetches a file from one of its children.
+    /// fetches a result from one of its children, so that `actor` sees no reason to evict inputs.
     pub(super) fn hides_full_disk(&self, actor: ActorId, source: ActorId) -> bool {
         self.has_mutant(Mutant::PinInputs) && self.parents(source).contains(&actor)
     }
@@ -336,6 +336,7 @@ fn mutate_body(mutant: Mutant, body: &mut TaskBody) {
         (Mutant::SaveNoStdout, Some(saved)) if !saved.files.is_empty() => {
             saved.stderr = saved.stdout.take()
         }
+        // `layout` is the file that lists the deleted inputs.
         (Mutant::SaveNoDeletions, Some(saved)) => saved.stderr = saved.layout.take(),
         (Mutant::LocalFileWins, _) => progress
             .made_inputs

@@ -63,7 +63,7 @@ pub(super) enum ScheduledEvent {
         incarnation: u32,
         run: u64,
     },
-    /// A request to withdraw a queued run takes effect.
+    /// A request to recall (withdraw) a queued run takes effect.
     RecallDone {
         actor: ActorId,
         incarnation: u32,
@@ -99,6 +99,7 @@ pub(super) enum ScheduledEvent {
     Restart {
         actor: ActorId,
     },
+    /// A paused process continues.
     Resume {
         actor: ActorId,
     },

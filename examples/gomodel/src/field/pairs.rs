@@ -1,5 +1,5 @@
-//! The non-bonded terms of the force field. Beads (residues) that touch in the native structure
-//! attract each other, and all other pairs repel.
+//! The non-bonded terms of the force field. Beads (residues) that touch in the native (folded)
+//! structure attract each other, and all other pairs repel.
 
 use crate::vector::{Vec3, add, dot, norm, scale, sub};
 
@@ -14,7 +14,7 @@ pub struct Contact {
 }
 
 impl Contact {
-    /// Creates a contact whose equilibrium distance is the native distance.
+    /// Creates a contact that is at rest when the beads are at their `native` positions.
     pub fn resting(native: &[Vec3], first: usize, second: usize) -> Contact {
         Contact {
             first,

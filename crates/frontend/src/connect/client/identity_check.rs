@@ -27,6 +27,7 @@ struct CheckState {
     numbering: Option<Numbering>,
     /// The highest task number that the client has used. A task with this number need not exist.
     highest_used: TaskId,
+    /// The wire version of the last connection.
     version: u16,
     /// The master's epoch, a counter that rises with each start. Set only for an older master (wire
     /// version 8 or earlier), which has no incarnations.
@@ -174,8 +175,10 @@ mod tests {
     fn losing_unused_tasks_is_not_an_error() {
         let check = IdentityCheck::default();
         check.accept(&numbering_after_restart(10, 9)).unwrap();
+        // The open-ended range is ignored, so the client relies only on tasks 1 to 3.
         check.record_used_tasks(&[(TaskId(1), TaskId(3)), (TaskId(1), TaskId(u64::MAX))]);
         assert!(check.accept(&numbering_after_restart(20, 4)).is_ok());
+        // A master with another id does not have those three tasks.
         assert!(
             check
                 .accept(&Numbering::consecutive(MasterId(2), 9))
@@ -196,6 +199,7 @@ mod tests {
 
     #[test]
     fn older_master_passes_after_restart_or_upgrade() {
+        // Id 0 stands for a master that is too old to report its id.
         for reported_id in [0, 1] {
             let check = IdentityCheck::default();
             check
@@ -207,6 +211,7 @@ mod tests {
                     .accept_older_master(&status(reported_id, 2, 7))
                     .is_ok()
             );
+            // After an upgrade, the master passes only if it still has task 3.
             assert!(
                 check
                     .accept(&Numbering::consecutive(MasterId(1), 2))

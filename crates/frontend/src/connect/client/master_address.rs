@@ -40,7 +40,8 @@ impl Relocation {
     }
 }
 
-/// The address that a client's control and bulk connections share.
+/// The master's current address. A client's two connections both use it: the control connection
+/// for messages, and the bulk connection for files.
 #[derive(Debug)]
 pub(super) struct MasterAddress {
     relocation: Relocation,
@@ -57,10 +58,11 @@ struct AddressState {
     /// The project name, from the user or else from the first master that answered.
     project: Option<String>,
     has_standby: bool,
-    /// Whether the catalog has had no leader at some time since the master last answered.
+    /// Whether a lookup has found the catalog without a leader, and so presumably in an election,
+    /// since the master last answered.
     has_seen_election: bool,
-    /// The project's id. If the user gave an address, the client follows a move only to a master
-    /// with the same id.
+    /// The id that the master reported. If the user selected the master by address, the client
+    /// follows a move only to a master with the same id.
     id: Option<MasterId>,
     /// Whether there is a control connection.
     is_connected: bool,

@@ -1,6 +1,7 @@
-//! Converts a call of Python's `muster.map` to an `EnsembleSpec`, the description of one command's
-//! tasks, so that it is resumed and retried exactly like a `muster run` command. The `MapSpec` is
-//! saved on the user's computer for that purpose.
+//! Lets a call of Python's `muster.map` be resumed and retried exactly like a `muster run` command.
+//!
+//! The call's arguments are saved on the user's computer as a `MapSpec`. That converts to an
+//! `EnsembleSpec`, the type with which `muster run` describes its tasks.
 
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ use crate::describe::task_options::{TaskHosts, TaskOptions};
 pub struct MapSpec {
     /// A shell command, or a program and its arguments.
     pub command: Vec<String>,
-    /// Whether `command` is a shell command.
+    /// Whether `command` is a shell command line.
     pub is_line: bool,
     /// The names of the parameters.
     pub names: Vec<String>,
@@ -35,7 +36,7 @@ pub struct MapSpec {
     pub renamed_outputs: Vec<(String, String)>,
     /// A digest of the inputs that are not local files, such as bytes in memory.
     pub other_inputs: String,
-    /// Whether this description is enough to submit the tasks again without the script.
+    /// Whether this description is enough to submit the tasks again without the Python script.
     pub is_repeatable: bool,
 }
 

@@ -1,5 +1,8 @@
-//! Rebuilds some tasks of an earlier submit for a retry, reading their input files again in the
-//! submit's original directory.
+//! Reads the input files of retried tasks again, because the user may have fixed them.
+//!
+//! A submit creates one task per row of arguments. To retry some of its tasks, this module rebuilds
+//! the submit in its original directory, and selects the rows of those tasks. It then sends the
+//! master either complete new tasks, or only the input files (an *amendment*).
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -22,15 +25,15 @@ use crate::records::remembered_submits::RememberedSubmit;
 use crate::records::submitted_tasks::{RunPart, SubmittedTasks};
 use crate::run::{Repeat, Run, RunEvent, RunObserver, RunPlan, RunPolicy};
 
-/// What a retry sends to the master.
+/// What a retry reads again and sends to the master.
 #[derive(Clone, Copy, Debug)]
 pub enum Reading<'a> {
     /// Only the input files, for tasks that the master still has.
     Files,
     /// Complete new tasks.
     Tasks {
-        /// The new numbers of tasks that were already resubmitted, which the master does not know
-        /// yet.
+        /// Maps the tasks that were already resubmitted to their new numbers. The master does not
+        /// know yet which new task replaces which old task.
         replaced: &'a NewNumbers,
         /// The option changes for the new tasks.
         changes: OptionChanges,
@@ -70,6 +73,7 @@ impl Retry<'_> {
         let (arguments_digest, ensemble) = (plan.start.table, plan.ensemble_mut());
         let mut records = self.records.borrow_mut();
         if let Reading::Tasks { replaced, .. } = reading {
+            // Make the new tasks depend on the latest retries of their predecessors.
             let latest = redirect(
                 self.client,
                 ensemble.dependencies().to_vec(),
@@ -77,7 +81,7 @@ impl Retry<'_> {
                 &self.replaced_predecessors,
             );
             ensemble.set_dependencies(self.runtime.block_on(latest)?)?;
-            // Reload the index, because this retry may just have resubmitted predecessors.
+            // Reload the submitted tasks, because this retry may just have added predecessors.
             records.submitted = SubmittedTasks::read(self.client.master_id())?;
             ensemble.skip_predecessors(self.replaced_predecessors.clone());
             ensemble.find_passed_files(self.client, &mut records)?;
@@ -161,12 +165,13 @@ impl Retry<'_> {
 /// tasks get the new version, so the run's other results may be outdated (guarantee U2).
 fn warn_of_mixed_inputs(state: &Path, part: RunPart, retried_count: usize) -> Option<String> {
     let run = RecordedRun::read(state, part.run).ok()??;
-    // No warning is needed if all tasks are retried. That cannot be known for a resumed run, whose
-    // record omits the skipped tasks.
+    // No warning is needed if all tasks are retried. A resumed run does not qualify, because
+    // `planned` omits the tasks that it skipped.
     if run.start.is_single || run.planned.len() <= retried_count && !run.start.is_resume {
         return None;
     }
-    // `run.shared` is keyed by the time of the retry. The original submit has the key `None`.
+    // `run.shared` holds the shared inputs of each retry, keyed by its time. The original submit
+    // has the key `None`.
     let ((original, _), (current, _)) = (run.shared.get(&None)?, run.shared.get(&part.read_at)?);
     let (_, changed) = original.inputs.iter().find(|(name, old)| {
         // Ignore directories, which the tasks' own results may have changed.
@@ -291,9 +296,9 @@ fn find_missing_input<'a>(
     };
     let mut missing = record.inputs.iter().filter(is_missing).peekable();
     missing.peek()?;
-    // Check the rebuilt task's inputs too, including the common inputs in `template`, because an
-    // option may supply another file under that name. Errors in that file are reported when the
-    // task is submitted.
+    // An option may supply another file under the same name, so an input is not missing if the
+    // rebuilt task or its `template` has it. Read errors are ignored here, because submitting the
+    // task reports them.
     let (template, tasks) = (
         ensemble.template(files).ok()?,
         ensemble.tasks(files, row..row + 1).ok()?,
