@@ -1,6 +1,9 @@
 //! Tests `muster run --all-nodes`, which starts a worker on every node of a batch job. Shell
 //! scripts mock the launchers of Slurm, PBS and Grid Engine. All workers really run on the test
 //! machine, with only a loopback interface.
+//!
+//! The caller's environment has `STUDY=fold`, which tasks print to show that they inherit it.
+//! `$HOST` is a directory that all nodes share.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -75,6 +78,7 @@ fn unusable_nodes_fail_with_a_reason() {
     let Some(job) = Job::start_or_skip(SLURM) else {
         return;
     };
+    // Unlike `job.run`, this runs without the batch job's environment variables.
     let outside = job.host.run("run --all-nodes true").ended_with(2);
     let too_large = job
         .run(&["--all-nodes", "--cores", "2", "true"])
@@ -137,8 +141,8 @@ impl Job {
         until_true("no process is left", SOON, || {
             with_mark(&fixture.mark()).is_empty()
         });
-        let plans = fs::read_dir(fixture.path("state/nodes")).expect("a directory");
-        assert_eq!(plans.count(), 0);
+        let scratch_dirs = fs::read_dir(fixture.path("state/nodes")).expect("a directory");
+        assert_eq!(scratch_dirs.count(), 0);
     }
 }
 

@@ -1,5 +1,6 @@
 //! Tests the interfaces that scripts rely on: exit statuses, JSON, port files and journals.
-//! `ended_with(n)` asserts that a command exited with status `n`.
+//! `ended_with(n)` asserts that a command exited with status `n`. The statuses are defined by
+//! `muster_proto::diagnostic::ExitCode`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -49,6 +50,7 @@ fn the_exit_code_of_run_shows_its_result() {
 fn a_failed_task_is_retried_as_often_as_requested() {
     let fixture = Fixture::new();
     let tries = fixture.path("tries");
+    // The script fails twice, and succeeds on its third attempt.
     let script = format!(
         "echo $MUSTER_ATTEMPT >> {0}; test $(wc -l < {0}) -ge 3",
         tries.display()
@@ -293,6 +295,7 @@ fn an_interrupted_wait_leaves_the_tasks_alone() {
     fixture.run("wait --project p", SOON).ended_with(0);
 }
 
+/// Returns the number of foremen and workers that are connected to the master.
 fn count_links(fixture: &Fixture) -> usize {
     let status = fixture.status("--project p");
     let links = status["links"].as_array().expect("links").iter();

@@ -1,4 +1,5 @@
 //! Tests where Muster stores its files, what happens when a file is lost, and `muster disk`.
+//! The prefix `x10_` refers to guarantee X10 in `docs/reference/guarantees.md`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,6 +16,7 @@ fn x10_a_lost_file_fails_its_task_by_name_and_the_others_are_delivered() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let mut worker = Daemon::worker(&fixture, "w", &master.address(), 2);
+    // Each of the two tasks writes N bytes to `N.out`. The large file is deleted below.
     let line =
         format!("submit --output {{}}.out 'yes | head -c {{}} > {{}}.out' ::: {TEST_DATA_BYTES} 4");
     fixture.run(line, SOON).ended_with(0);
@@ -82,6 +84,7 @@ fn master_remembers_its_scratch_directory() {
         ],
         [0, 1]
     );
+    // Restart without `MUSTER_SCRATCH`. The master must still find the input.
     drop(master);
     fixture.set_prefix(Vec::new());
 
@@ -194,6 +197,7 @@ fn await_outcomes(fixture: &Fixture, count: u64) {
     });
 }
 
+/// Finds the copies of the test data below `dir` by their size.
 fn test_data_files(dir: &Path) -> Vec<PathBuf> {
     let files = files_below(dir).into_iter();
     files

@@ -48,8 +48,8 @@ pub struct ForkServerConfig {
     /// Whether [`Confinement::UserNamespace`] may be tried. In a user namespace, setuid programs do
     /// not work, and other users' files appear to belong to the user `nobody`.
     pub user_namespace: bool,
-    /// The size of the worker's cache. It also limits the total size of the unpacked input
-    /// directories that no task is using.
+    /// The size of the worker's cache. The unpacked input directories that no task is using are
+    /// limited to this total size.
     pub cache_bytes_max: u64,
 }
 
@@ -345,10 +345,11 @@ const SERVER_EXIT_TIMEOUT: Timespec = Timespec {
 /// Linux's `PATH_MAX`.
 const PATH_BYTES_MAX: usize = 4_096;
 
+// A `StartSupervisor` request consists of five paths and a few small fields.
 const _: () = assert!(
     5 * PATH_BYTES_MAX + 48 < super::fork_server_main::REQUEST_BYTES_MAX,
     "a request always fits"
 );
 
-/// The minimum free space that a host needs to start a slot.
+/// The size of the probe file that `check_host` writes: the free space needed to start a slot.
 const PROBE_BYTES: usize = 64 << 10;

@@ -1,4 +1,5 @@
-//! Executes task attempts for a worker's state machine, and reports their results.
+//! Executes task attempts (also called *runs*) for a worker's state machine, and reports their
+//! results.
 //!
 //! Attempts run in slots. Each slot consists of a supervisor process, which runs one attempt at a
 //! time, and an async task that talks to the supervisor. Slots are added whenever none is idle, and
@@ -37,16 +38,17 @@ pub use overlay::{Overlay, OverlayRule};
 pub use protected_tasks::TaskProtection;
 pub use translate::{BaseEnv, EnvSource};
 
-/// Capacity of a slot's request queue. Each queued attempt can need three requests: start, recall
-/// and cancel. The total is doubled, because the state machine may react to results and queue more
+/// Capacity of a slot's request queue. The state machine queues up to 8 attempts in a slot, and
+/// each can need three requests: start, recall (take back before it starts) and cancel. The queue
+/// must hold twice those 24 requests, because the state machine may react to results and queue more
 /// attempts before the slot has read the earlier requests.
 const SLOT_REQUESTS_MAX: usize = 64;
 
-/// Capacity of the `SharedSpec` cache. It exceeds the usual number of active templates. A template
-/// holds the settings that the tasks of one submission share.
+/// Capacity of `TaskRunner::spec_cache`. It exceeds the usual number of active templates (the
+/// settings that the tasks of one submission share).
 const SPEC_CACHE_MAX: usize = 16;
 
-/// Executes the attempts of one worker. In this module's identifiers, "run" means an attempt.
+/// Executes the attempts of one worker.
 #[derive(Debug)]
 pub struct TaskRunner {
     fork_server: Arc<ForkServer>,

@@ -43,7 +43,7 @@ impl Allocation {
             .saturating_sub(self.element.map_or(0, |element| element.position))
     }
 
-    /// Returns the job ID, for example `12`, or `12_3` within an array.
+    /// Returns the job ID, for example `12` for a single job, or `12_7` for index 7 of array 12.
     pub fn id(&self) -> String {
         match self.element {
             Some(element) => format!("{}_{}", self.array_number(), element.index),
@@ -62,7 +62,7 @@ impl Allocation {
             (VARIABLE.to_owned(), serde_json::to_string(self)?),
             ("SLURMD_NODENAME".to_owned(), host_name()),
         ]);
-        // Sets `SLURM_NAME` for each of the space-separated names.
+        // For example, `set("JOB_ID JOBID", ..)` sets both `SLURM_JOB_ID` and `SLURM_JOBID`.
         let mut set = |names: &str, value: &dyn ToString| {
             variables.extend(
                 names

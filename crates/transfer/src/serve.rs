@@ -1,9 +1,11 @@
 //! The server side of a bulk (file transfer) connection: sends files from this process's content
 //! store to peers, and receives uploads from users.
 //!
-//! Each request has its own stream. A successful upload is acknowledged with the single byte 1. A
-//! *pack* is a batch of files that are read or written together. A *push* is a small file that is
-//! sent before the peer requests it.
+//! Each request has its own QUIC stream, although the peer can ask for the file data to be sent
+//! over TCP. A successful upload is acknowledged with the single byte 1. Files are read from and
+//! written to the store in batches, called *packs*.
+//!
+//! Small files may also be *pushed*, which means sent before they are requested.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -116,8 +118,8 @@ impl Uploader {
 
 static NEXT_UPLOADER_NUMBER: AtomicU64 = AtomicU64::new(0);
 
-/// The maximum number of polls for free space before an upload is rejected. A master measures its
-/// disk at least every two seconds.
+/// The maximum number of polls for free space before an upload is refused. The polls take three
+/// seconds in total, and a master measures its disk at least every two seconds.
 const FREE_SPACE_POLLS_MAX: u32 = 12;
 const FREE_SPACE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -255,6 +257,7 @@ impl RequestHandler {
         }
     }
 
+    /// Sends parts of a large file. If the peer rejects them as corrupt, verifies the stored file.
     async fn answer_parts(
         &self,
         digest: Digest,
@@ -308,6 +311,7 @@ impl RequestHandler {
         Ok(())
     }
 
+    /// Receives a large file that a user offers, by requesting it from the user in ranges.
     async fn receive_offered(&self, offered: FileRef) -> Result<(), RequestError> {
         self.uploader
             .wait_for_free_space(&self.store, offered.bytes)
@@ -360,6 +364,7 @@ impl RequestHandler {
         }
     }
 
+    /// Replies with one byte per digest: 1 if the store has the file, and 0 otherwise.
     async fn answer_have(
         &self,
         digests: Vec<Digest>,
@@ -374,8 +379,8 @@ impl RequestHandler {
         Ok(stream::write(sending, &answer).await?)
     }
 
-    /// Sends the requested files. For a file that was already sent unrequested (see `push`), sends
-    /// only the push's sequence number.
+    /// Sends the requested files. For a file that was already pushed, sends only the push's
+    /// sequence number.
     async fn answer_get(
         &self,
         digests: &[Digest],
@@ -465,8 +470,8 @@ async fn send_large(
     Ok(())
 }
 
-/// Finishes a response, and holds its share of the send window until the peer has received all of
-/// it.
+/// Finishes a response, and holds `credit` (its share of the send window) until the peer has
+/// received the whole response.
 async fn finish_answer(sending: &mut Direction<SendStream>, credit: Option<SendCredit>) {
     sending.finish();
     if credit.is_some() {

@@ -23,7 +23,7 @@ use crate::vector::{Vec3, scale};
 /// Positions and velocities of all beads after some steps.
 #[derive(Debug, Clone, PartialEq)]
 pub struct State {
-    /// Steps integrated since the native structure.
+    /// Steps integrated since the start from the protein's native (folded) structure.
     pub steps: u64,
     /// The temperature at which the velocities were sampled.
     pub temperature: f64,

@@ -140,6 +140,7 @@ fn commands() -> Vec<CatalogCommand> {
     std::iter::successors(Some(CatalogCommand::OpenSession), next_command).collect()
 }
 
+/// Returns the encoded sample commands that belong to `command_version`.
 fn proposals(command_version: u16) -> Vec<u8> {
     let command_ids = [
         None,
@@ -162,7 +163,8 @@ fn proposals(command_version: u16) -> Vec<u8> {
         .collect()
 }
 
-/// Returns a directory with sessions and with one item of each kind that clients create.
+/// Returns a `Directory` (the catalog's replicated state) with sessions and with one item of each
+/// kind that clients create.
 fn directory() -> Directory {
     let mut directory = Directory::default();
     for (number, (requester, command)) in registrations().into_iter().enumerate() {

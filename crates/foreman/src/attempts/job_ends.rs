@@ -10,7 +10,7 @@ use crate::Effect;
 use crate::attempts::leases::SiteLeases;
 use crate::links::site_links::SiteLinks;
 
-/// Records the attempts that are running on the departing child at `link`.
+/// Records the attempts that are running on the departing worker at `link`.
 pub(crate) fn note_departure(
     now: Time,
     job_ends: &mut JobEnds,
@@ -39,7 +39,7 @@ pub(crate) fn note_departure(
 }
 
 /// Reports the end of a batch job to the master, if the master is connected. Dropping the report is
-/// harmless, because the master gets another if a later job ends in the same way.
+/// harmless, because the master gets a new report if a later job ends in the same way.
 pub(crate) fn send_job_end(links: &SiteLinks, frame: JobEnded, out: &mut Vec<Effect>) {
     if let Some(link) = links.parents.link_to(frame.master) {
         out.push(send_now(link, frame));

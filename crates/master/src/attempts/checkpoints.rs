@@ -1,8 +1,8 @@
 //! Resumes interrupted tasks from their checkpoints, so that they give the same result as an
 //! uninterrupted run (guarantee M13).
 //!
-//! A program can request a restart by exiting with [`EXIT_CODE_RESTART`]. It is also interrupted
-//! when its worker or site stops it, when it is too slow, and at each checkpoint interval.
+//! A task is interrupted at each checkpoint interval, when its worker or site stops it, when it is
+//! too slow, and when its program requests a restart by exiting with [`EXIT_CODE_RESTART`].
 //!
 //! The worker then reports a *snapshot* of the task's files. The master journals the latest
 //! snapshot as the task's *checkpoint*, from which the next attempt starts. The task keeps its slot
@@ -129,7 +129,7 @@ pub(crate) fn continue_task(
     Ok(())
 }
 
-/// Records the checkpoint of an attempt that has failed, for the next attempt or a retry.
+/// Records the checkpoint of a failed attempt, so that a retry can resume from it.
 pub(crate) fn keep_for_retry(
     journal: &mut MasterJournal,
     task: TaskId,
@@ -150,17 +150,21 @@ pub(crate) fn keep_for_retry(
     }
 }
 
-/// Marks the snapshot of a task that ends without success, so that it is kept for
-/// `retry --continue`. Returns whether the task has one.
+/// Marks the checkpoint of a task that ends without success as final, so that it is kept for
+/// `retry --continue`. Returns whether there was a checkpoint to keep.
 pub(crate) fn finalize_checkpoint(
     journal: &mut MasterJournal,
     task: TaskId,
     out: &mut Vec<Effect>,
 ) -> bool {
-    let described = journal.state().task_with_template(task);
-    let saved = described.filter(|(template, _)| template.batch_job.is_none());
-    let saved = saved.and_then(|(_, open_task)| open_task.body.checkpoint());
-    // Only a checkpoint that comes from a worker's snapshot has a `layout`.
+    // Skip tasks that were submitted through the `sbatch` emulation.
+    let saved = journal
+        .state()
+        .task_with_template(task)
+        .filter(|(template, _)| template.batch_job.is_none())
+        .and_then(|(_, open_task)| open_task.body.checkpoint());
+    // Skip a checkpoint without a `layout`. It holds no snapshot, for example because it was built
+    // from the outputs that an older release reported (see `next_checkpoint`).
     let Some(saved) = saved.filter(|checkpoint| checkpoint.layout.is_some()) else {
         return false;
     };
@@ -313,5 +317,6 @@ const CHECKPOINT_WORKER_NAME: &str = "checkpoint";
 const FIRST_BACK_OFF: Span = Span::millis(160);
 /// The maximum number of consecutive back-offs, which add up to 4.96 s.
 const BACK_OFFS_MAX: u8 = 5;
-/// Bytes reserved in a task's body for the rest of its progress data.
+/// Headroom below `TASK_BYTES_MAX` that a task's checkpoint and inputs must leave for the other
+/// data that records the task's progress.
 pub(crate) const PROGRESS_BYTES: usize = 256;

@@ -26,11 +26,11 @@ pub(crate) struct SecondTries {
     is_stale: bool,
 }
 
-/// The resource that a task exhausted, with the previous and the desired amount.
+/// The resource that a task exhausted, with the amount that it had and the amount that it wants.
 #[derive(Clone, Copy, Debug)]
 struct SecondTry {
     resource: Resource,
-    had: u64,
+    previous: u64,
     wanted: u64,
 }
 
@@ -55,7 +55,7 @@ impl SecondTries {
     }
 
     /// Plans a second try after a run that lacked memory, disk or a CPU instruction. Returns the
-    /// history event, or `None` if no worker has more or more would not help.
+    /// history event, or `None` if no worker has what the task needs or a rerun would not help.
     pub fn plan(
         &mut self,
         state: &DurableState,
@@ -81,8 +81,9 @@ impl SecondTries {
             // eligible at all. In these cases, allow one try even though no larger worker is known.
             let may_get_larger_worker = largest_available == 0 || workers.may_return;
             let earlier = self.tasks.get(&task);
-            let has_tried_same_amount = earlier
-                .is_some_and(|earlier| (earlier.resource, earlier.had) == (resource, previous));
+            let has_tried_same_amount = earlier.is_some_and(|earlier| {
+                (earlier.resource, earlier.previous) == (resource, previous)
+            });
             if largest_available <= previous && (!may_get_larger_worker || has_tried_same_amount) {
                 return None;
             }
@@ -90,7 +91,7 @@ impl SecondTries {
                 task,
                 SecondTry {
                     resource,
-                    had: previous,
+                    previous,
                     wanted,
                 },
             );
@@ -116,7 +117,7 @@ impl SecondTries {
     ) -> Option<()> {
         let SecondTry {
             resource,
-            had: previous,
+            previous,
             wanted,
         } = *self.tasks.get(&task)?;
         let (submitted_id, submitted) = submitted_template(state, task)?;
@@ -131,10 +132,10 @@ impl SecondTries {
     }
 }
 
-/// Returns the amount that the attempt's variant requested.
+/// Returns the amount that the master granted to the attempt through its variant.
 ///
-/// The next request must grow from this amount. Suppose that the master asks for 4 GB, but a worker
-/// enforces and reports a limit of 2 GB. Doubling only the reported limit would ask for 4 GB again,
+/// The next request must grow from this amount. Suppose that the master grants 4 GB, but a worker
+/// enforces and reports a limit of 2 GB. Doubling only the reported limit would grant 4 GB again,
 /// forever.
 fn granted_amount(
     state: &DurableState,
@@ -155,8 +156,8 @@ fn granted_amount(
 /// Returns the amount for a second try: double `previous`, or the peak usage among the tasks of the
 /// same category if that is higher.
 ///
-/// Only one try may exceed what the user requested. For example, with a request of 4 GB, a task
-/// that had 3 GB gets 4 GB, then 8 GB, and then no further try (`None`).
+/// Only one try may exceed what the user requested. For example, if the user requested 4 GB but the
+/// task ran with only 3 GB, it gets 4 GB, then 8 GB, and then no further try (`None`).
 fn wanted_amount(
     variants: &Variants,
     submitted: &Template,

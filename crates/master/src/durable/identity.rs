@@ -34,8 +34,9 @@ pub struct StartHistory {
     pub location: Option<u64>,
     /// The epoch of the last start on a copied state.
     pub copy_epoch: Epoch,
-    /// Inclusive ranges of *foreign* epochs: skipped epochs that only a master started from another
-    /// copy can have used. Attempts from these epochs are rejected.
+    /// Inclusive ranges of *foreign* epochs, which neither this master nor the original master has
+    /// used. An attempt from a foreign epoch is rejected, because it comes from a third master that
+    /// was started from another copy.
     pub foreign_epochs: Vec<(Epoch, Epoch)>,
 }
 
@@ -60,9 +61,9 @@ impl DurableState {
             && !may_have_other_inputs
     }
 
-    /// Returns whether an unfinished task's inputs may still change. They may if the task waits for
-    /// other tasks. They also may if an input is stored at a site, because a lost file is
-    /// recomputed.
+    /// Returns whether an unfinished task's inputs may still change. This is the case if the task
+    /// waits for other tasks, or reads another task's output that is stored at a site. If the site
+    /// loses that file, the file is recomputed, possibly with different contents.
     fn may_get_other_inputs(&self, task: TaskId) -> bool {
         let received = self
             .open
@@ -87,6 +88,7 @@ impl DurableState {
         }
         self.master = opened.master;
         self.submitters.forget_after(self.numbering.last_used);
+        // The original master is assumed to restart at most `TAKE_OVER_EPOCHS` times after a copy.
         self.advance_epoch(opened.epoch, TAKE_OVER_EPOCHS);
     }
 
@@ -121,11 +123,11 @@ impl DurableState {
         let mut dependent: TaskSet = open.collect();
         if new.skipped_tasks > 0 {
             self.starts.copy_epoch = self.epoch;
-            let waiting = self
+            let not_final = self
                 .open
                 .keys()
                 .filter(|task| self.may_get_other_inputs(*task));
-            dependent.extend(waiting.map(|task| (task, task)));
+            dependent.extend(not_final.map(|task| (task, task)));
         }
         self.dependent_in_copy = dependent;
     }

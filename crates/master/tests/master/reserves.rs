@@ -25,6 +25,7 @@ fn reserves_are_filled_round_robin_and_a_site_prefers_its_reserved_tasks() {
         (north.reserved_tasks(), south.reserved_tasks()),
         (vec![3, 5, 7, 9], vec![4, 6, 8, 10])
     );
+    // Only the running tasks 1 and 2 count as attempts.
     assert_eq!(harness.counts().attempts, 2);
 
     let order = Vec::from_iter((0..5).map(|_| north.finish_task(&mut harness)));
@@ -52,6 +53,7 @@ fn lost_sites_reserved_tasks_run_last_in_reverse_order() {
 
         let order = Vec::from_iter((0..9).map(|_| north.finish_task(&mut harness)));
 
+        // South may be running its reserve from the front, so north takes it from the back.
         assert!(order.ends_with(&[10, 8, 6, 4]), "{order:?}");
     }
 }
@@ -93,6 +95,7 @@ fn master_restored_from_an_older_backup_accepts_a_reserve_result_once() {
     let backup = harness.journal.clone();
     let mut site = Site::new(&mut harness, "north");
 
+    // Start a master from the backup, in another directory (`location`).
     let mut restored = Harness::with(&backup, |config| {
         (config.take_over, config.location) = (Some(Epoch(1)), 2)
     });
@@ -173,6 +176,7 @@ fn cancelling_and_stopping_withdraw_the_reserve_and_the_status_names_a_lost_site
     harness.disconnect(south.link);
     let user = harness.add_user();
 
+    // Cancel tasks 3 to 6.
     harness.cancel(user, &[(3, 6)]);
     north.update(&mut harness);
     assert_eq!(north.reserved_tasks(), [7, 9]);
@@ -183,6 +187,7 @@ fn cancelling_and_stopping_withdraw_the_reserve_and_the_status_names_a_lost_site
     south.connect(&mut harness, "south");
     assert_eq!(south.reserved_tasks(), [8, 10]);
 
+    // The command that stops a master sends this request first.
     harness.receive(user, WithdrawReserves {});
     north.update(&mut harness);
     assert!(north.reserve.is_empty());
@@ -271,6 +276,8 @@ fn failure_limit_keeps_the_results_that_sites_computed_without_the_master() {
         harness.finish_fetch(north_link, 55, FetchResult::Absent);
         harness.advance(Span::secs(120));
 
+        // Task 7's failure exceeds the limit, but the successes of tasks 4 and 3 are still
+        // accepted. All other tasks are cancelled, including task 5, whose file is missing.
         let outcomes = harness.outcomes();
         let accepted = outcomes.iter().filter(|outcome| !outcome.is_cancelled());
         assert_eq!(
@@ -354,7 +361,8 @@ impl Site {
         Arc::make_mut(&mut result).measured.wall = Span::secs(60);
         harness.end(self.link, self.leases.remove(0), AttemptEnd::Ran(result));
         self.read_frames(harness);
-        self.leases[0].0.0
+        let (next_task, _) = self.leases[0];
+        next_task.0
     }
 
     fn reserved_tasks(&self) -> Vec<u64> {

@@ -1,5 +1,5 @@
-//! Writes a batch job's script and worker credentials, and submits the job. Also runs trials: dry
-//! runs that check whether the batch system would accept a job.
+//! Writes a batch job's script and its workers' identities (certificate and key), and submits the
+//! job. Also runs *trials*: dry runs that check whether the batch system would accept a job.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -37,7 +37,7 @@ pub struct Submitter<'a> {
 struct PreparedJob {
     files: JobFiles,
     script: String,
-    /// The worker's credentials, as returned by `issue_identities`.
+    /// The worker's identity, as returned by `issue_identities`.
     identity: String,
     /// A short hash of the `muster` executable.
     program_hash: String,
@@ -94,7 +94,7 @@ impl Submitter<'_> {
         }
     }
 
-    /// Writes a job's script and its workers' credentials.
+    /// Writes a job's script and its workers' identities.
     fn prepare(&self, number: u64, job: &Job) -> Result<PreparedJob, CommandError> {
         let definition = self.definition;
         let name = definition.job_name(number);
@@ -110,17 +110,16 @@ impl Submitter<'_> {
         let program = if is_ec2 {
             PathBuf::new()
         } else if number == TRIAL_JOB && definition.system != BatchSystem::HtCondor {
-            // Use a placeholder path: a trial runs nothing, and the foreman's scratch directory may
-            // not exist yet.
+            // Use a placeholder path: a trial runs nothing, and the scratch directory that would
+            // hold the copy of the executable may not exist yet.
             self.dir.job_files_dir(definition).join("muster-trial")
         } else {
             self.ensure_program_copy()?
         };
         let program_hash = program.file_name().unwrap_or_default().to_string_lossy();
         let program_hash = program_hash.trim_start_matches("muster-").to_owned();
-        let system = &definition.system;
-        let remote_paths = system.own_files(&program_hash);
-        let (program, identity) = match remote_paths {
+        // Without a shared file system, the job gets its own copies of these two files.
+        let (program, identity) = match definition.system.own_files(&program_hash) {
             Some(remote_paths) => remote_paths,
             None => (
                 path_to_string(&program),
@@ -128,6 +127,7 @@ impl Submitter<'_> {
             ),
         };
         let files = JobFiles {
+            // A fallback in case `program` links to a scratch disk that the job's host lacks.
             installed_program: std::env::current_exe()
                 .ok()
                 .filter(|_| Path::new(&program).is_absolute() && Path::new(&program).is_symlink())
@@ -143,7 +143,7 @@ impl Submitter<'_> {
             identity,
             name,
         };
-        // A trial starts no worker, so it needs no credentials.
+        // A trial starts no worker, so it needs no identity.
         let identity = if number == TRIAL_JOB {
             String::new()
         } else {
@@ -208,7 +208,7 @@ impl Submitter<'_> {
         Ok(())
     }
 
-    /// Issues the identities (certificate and key) of a job's workers.
+    /// Issues the identities of a job's workers.
     ///
     /// Normally returns the worker's identity as PEM text. For an EC2 instance, returns a token
     /// with which the instance fetches its identity. For a multi-node job, writes one file per node
@@ -260,7 +260,7 @@ impl Submitter<'_> {
     ///
     /// `None` means that the copy goes with the pool's other files. HTCondor pools always get
     /// `None`, because HTCondor transfers the executable itself, possibly as another user.
-    fn program_dir(&self) -> Option<PathBuf> {
+    fn program_scratch_dir(&self) -> Option<PathBuf> {
         let store =
             fs::read_link(self.parent.pools.with_file_name(crate::daemon::STORE_DIR)).ok()?;
         (store.is_absolute()
@@ -287,7 +287,7 @@ impl Submitter<'_> {
             .job_files_dir(self.definition)
             .join(format!("muster-{program_hash}"));
         if !path.exists() {
-            let copy = self.program_dir().map_or_else(
+            let copy = self.program_scratch_dir().map_or_else(
                 || path.clone(),
                 |dir| dir.join(format!("muster-{program_hash}")),
             );
@@ -355,7 +355,8 @@ pub fn trial(submitter: &Submitter<'_>, job: &Job) -> Result<Option<Ran>, Comman
     Ok(command_result)
 }
 
-/// Cancels the held job that a trial left in the queue. `stdout` is the submit command's output.
+/// Cancels a trial's job. On some batch systems, a trial submits a real job that is put on hold.
+/// `stdout` is the submit command's output.
 fn cancel_trial(submission: &JobSubmission<'_>, stdout: &str) {
     let definition = submission.definition;
     let Some(id) = definition.system.job_id(stdout) else {

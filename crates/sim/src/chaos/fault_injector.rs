@@ -110,7 +110,7 @@ impl FaultInjector {
         None
     }
 
-    /// Kills a process. For masters and foremen, most kills wait for a moment at which records are not yet durable.
+    /// Kills a random process.
     fn crash_process<O: Observer>(&mut self, world: &mut World<RoleMachine, O>) {
         if let Some(victim) = self.pick_victim(world) {
             let has_journal = matches!(world.identity(victim).role, Role::Master | Role::Foreman);
@@ -118,6 +118,8 @@ impl FaultInjector {
         }
     }
 
+    /// Kills `victim`, which restarts after a random downtime. If it has a journal, most kills are
+    /// timed for a moment at which it has unsynced records.
     fn kill_process<O: Observer>(
         &mut self,
         world: &mut World<RoleMachine, O>,
@@ -190,8 +192,8 @@ impl FaultInjector {
         let siblings: Vec<(ActorId, ActorId)> = siblings.take(SIBLINGS_MAX).collect();
         if !siblings.is_empty() {
             let (one, other) = *self.rng.pick(&siblings);
-            // Do nothing if `other` is the world's last worker. Some generated tasks exclude that
-            // worker by name. If `one` took the same name, those tasks might have no worker left.
+            // Do nothing if `other` is the worker with the highest ID, which some generated tasks
+            // exclude by name. If `one` took that name too, those tasks might have no worker left.
             let is_later_worker =
                 |actor: ActorId| actor > other && world.identity(actor).role == Role::Worker;
             if world.actors().any(is_later_worker) {

@@ -1,9 +1,9 @@
 //! Simulated batch systems, which start, evict, restart and stop a scenario's workers.
 //!
 //! A pool submits *pilots*: batch jobs that each run one worker. The batch system may evict a pilot
-//! and restart it on another machine, until the pilot's lifetime ends. Each period in which a pilot
-//! runs is a *session*. The worker keeps its name across sessions, but each session starts a new
-//! process without state.
+//! and restart it on another machine, until the pilot's restart period ends. Each run of a pilot on
+//! one machine is a *session*. The worker keeps its name across sessions, but each session starts a
+//! new process without state.
 //!
 //! Most pools request pilots at times that the scenario sets. An *on-demand* pool requests pilots
 //! only for waiting tasks. Pools, pilots and machines are identified by index.
@@ -53,8 +53,8 @@ pub(super) enum PoolEvent {
     /// All workers of a pool stop until the outage is over.
     BeginOutage { pool: usize },
     /// An on-demand pool polls for waiting tasks.
-    Keep { pool: usize },
-    /// The scenario's event with this index.
+    PollDemand { pool: usize },
+    /// The scenario's event with this index. The caller of `pop_event` handles it.
     ScenarioEvent(usize),
 }
 
@@ -82,7 +82,7 @@ pub(super) struct ParentRoute {
     pub loss_ppm: u64,
 }
 
-/// A pool at one site.
+/// A pool at one site. A scenario's pool that spans several sites has one `Pool` for each site.
 #[derive(Debug)]
 struct Pool {
     spec: PoolSpec,
@@ -107,6 +107,7 @@ struct Pool {
 #[derive(Debug)]
 struct Pilot {
     actor: ActorId,
+    /// The worker's size.
     shape: Resources,
     /// When the pool first saw the worker idle.
     idle_since: Option<Time>,
@@ -188,7 +189,8 @@ impl Pools {
             .as_ref()
             .zip(reader)
             .map(|(on_demand, reader)| {
-                self.event_queue.schedule(from, PoolEvent::Keep { pool });
+                self.event_queue
+                    .schedule(from, PoolEvent::PollDemand { pool });
                 OnDemandPool::new(spec, on_demand, reader, rng.fork(1))
             });
         let first_machine = self.machine_count;
@@ -254,7 +256,7 @@ impl Pools {
             .schedule(first, PoolEvent::StartSession { pool, pilot });
     }
 
-    /// Requests workers in a pool, evenly over its sites.
+    /// Requests workers, spread evenly over the pools called `name` (one pool per site).
     pub fn request_workers(
         &mut self,
         name: &str,
@@ -361,7 +363,7 @@ impl Pools {
                         .schedule(next, PoolEvent::BeginOutage { pool });
                 }
             }
-            PoolEvent::Keep { pool } => self.poll_on_demand(pool, world),
+            PoolEvent::PollDemand { pool } => self.poll_on_demand(pool, world),
             PoolEvent::ScenarioEvent(_) => {}
         }
     }
@@ -379,7 +381,7 @@ impl Pools {
     /// Lets an on-demand pool submit and cancel jobs, and removes its idle workers.
     fn poll_on_demand(&mut self, pool: usize, world: &mut World<RoleMachine, RunMetrics>) {
         let now = world.now();
-        let next = PoolEvent::Keep { pool };
+        let next = PoolEvent::PollDemand { pool };
         self.event_queue.schedule(now + self.poll_interval, next);
         self.dismiss_idle(pool, world);
         let Pool {
@@ -498,17 +500,17 @@ impl Pools {
 
     fn add_pilot(&mut self, pool: usize, at: Time) -> usize {
         let pool_state = &mut self.pools[pool];
-        let lifetime = pool_state
+        let restart_period = pool_state
             .spec
             .restart_period
             .as_ref()
-            .map(|lifetime| lifetime.draw(&mut pool_state.rng));
+            .map(|period| period.draw(&mut pool_state.rng));
         let pilot = pool_state.pilots.len();
         pool_state.pilots.push(Pilot {
             actor: NOT_STARTED,
             shape: pool_state.spec.shape(),
             idle_since: None,
-            restarts_until: lifetime.map_or(at, |lifetime| at + lifetime),
+            restarts_until: restart_period.map_or(at, |period| at + period),
             latest_session: 0,
             is_up: false,
             has_ended: false,
@@ -698,7 +700,7 @@ impl Pools {
                 return self.event_queue.schedule(now.max(*from), event);
             }
         }
-        // A pilot that was stopped by a closure or outage restarts regardless of its lifetime.
+        // A pilot that was stopped by a closure or outage restarts even after its restart period.
         let will_restart = pilot_state.restarts_until > now || self.pools[pool].closed_until > now;
         if will_restart && !self.pools[pool].pilots[pilot].has_ended {
             self.wait_in_queue(pool, pilot, now);

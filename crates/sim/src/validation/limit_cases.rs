@@ -1,8 +1,9 @@
 //! Workloads that are both simulated and run on real processes, to measure the simulator's error in
 //! hard cases: a saturated CPU, a saturated link, and a task graph.
 //!
-//! Each workload is a list of tasks. The simulation reads the list like any scenario's job list,
-//! and the real run uses commands that sleep and write files of the listed sizes.
+//! Each workload is a list of tasks, with one `ParsedJob` per task. For the simulation, the list is
+//! written into a scenario. For the real run, each task becomes a command that sleeps and then
+//! writes files of the listed sizes.
 
 use std::collections::BTreeMap;
 
@@ -101,8 +102,7 @@ impl LimitCase {
     }
 
     /// Generates the workload's tasks in layers. Each task of a later layer reads outputs of the
-    /// previous layer. `tasks` overrides the total number of tasks. A `ParsedJob` is one task in the
-    /// format of a job list.
+    /// previous layer. `tasks` overrides the total number of tasks.
     pub fn layers(self, tasks: Option<u32>, seed: u64) -> Vec<Vec<ParsedJob>> {
         let (default_count, layer_count, mean_ms, bytes) = match self {
             LimitCase::Flat | LimitCase::Foremen => (6_000, 1, 500, 0),
@@ -160,7 +160,7 @@ impl LimitCase {
         host: &HostParameters,
         master: Option<SlowMaster>,
     ) -> String {
-        // Tasks with files (`names`) also pay for the shell commands that write their outputs.
+        // Add the time that a real task takes to write its outputs. `names` lists a task's files.
         let mut jobs = layers.concat();
         for entry in jobs.iter_mut().filter(|entry| entry.names.is_some()) {
             entry.job.run_time += Span(host.script_us);

@@ -30,7 +30,7 @@ use crate::publish::{Durability, flush, sync};
 
 pub use compact::CompactionNeed;
 
-/// A store's segments. Only the process that owns the store has this value.
+/// A store's segments. Only the process that owns the store loads them.
 #[derive(Debug)]
 pub(super) struct Segments {
     root: PathBuf,
@@ -60,7 +60,8 @@ struct Segment {
     /// The digests of all appended entries, including removed ones.
     digests: Vec<Digest>,
     /// Whether a sync has failed or the file was deleted. The entries must then be copied to
-    /// another segment. Repeating the sync would report success without writing the data.
+    /// another segment, because repeating a failed sync would report success without writing the
+    /// data.
     is_broken: bool,
 }
 
@@ -165,7 +166,8 @@ impl Segments {
         let mut appender = lock(&self.appender);
         let (mut new_files, mut seen) = (Vec::new(), BTreeSet::new());
         for file in files {
-            // Do not replace an intact entry, because a journal record may rely on it being synced.
+            // Skip an object that is already stored intact. A journal record may rely on the
+            // existing entry being synced, and a new entry would not be synced yet.
             if seen.insert(file.0) && !matches!(self.read(file.0)?, Lookup::Found(_)) {
                 new_files.push(*file);
             }

@@ -7,7 +7,7 @@ use muster_proto::wire::OutputSource;
 use super::*;
 use crate::queue::OutputReceiver;
 
-/// Returns a state with submitted tasks whose standard output is watched. Their numbers are their ids.
+/// Returns a state with the submitted tasks 1 to `count`, whose standard output is watched.
 fn state_with_watched_tasks(count: u64) -> QueueState {
     let state = QueueState::default();
     for number in 1..=count {
@@ -31,14 +31,20 @@ fn polling_covers_running_tasks_and_rotates_through_waiting_tasks() {
         let tasks = state.watched_tasks(&running, last_polled);
         tasks.iter().map(|task| task.number).collect()
     };
-    let first = poll_after(0);
-    assert_eq!(first.len(), running.len() + 2 * WAITING_TASKS_POLLED);
-    let rounds = iter::successors(Some(first), |last| {
-        last.last().map(|last| poll_after(*last))
+    // A round polls the running tasks and two groups of waiting tasks: the front of the queue, and
+    // a window that continues where the previous round ended.
+    let first_round = poll_after(0);
+    assert_eq!(first_round.len(), running.len() + 2 * WAITING_TASKS_POLLED);
+    let rounds = iter::successors(Some(first_round), |round| {
+        round.last().map(|last_polled| poll_after(*last_polled))
     });
     let rounds: Vec<Vec<u64>> = rounds.take(1_000 / WAITING_TASKS_POLLED + 1).collect();
     // Every round starts with the running tasks (1, 500) and the first waiting tasks (2, 3).
-    assert!(rounds.iter().all(|turn| turn.starts_with(&[1, 500, 2, 3])));
+    assert!(
+        rounds
+            .iter()
+            .all(|round| round.starts_with(&[1, 500, 2, 3]))
+    );
     let mut polled: Vec<u64> = rounds.concat();
     polled.sort_unstable();
     polled.dedup();

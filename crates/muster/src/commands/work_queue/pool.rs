@@ -153,9 +153,10 @@ impl FactoryPool {
 
     /// Stops all workers and waits for them to exit.
     ///
-    /// The factory holds an exclusive file lock, and each local worker waits for a shared lock on
-    /// the same file. When the factory unlocks, the workers get their locks and shut down. They
-    /// hold the locks until they exit, so locking the file again waits for the last worker.
+    /// Batch jobs are cancelled. Local workers are stopped through a file lock instead: the factory
+    /// holds an exclusive lock, and each worker waits for a shared lock on the same file. When the
+    /// factory unlocks, the workers get their locks and shut down. They hold the locks until they
+    /// exit, so locking the file again waits for the last worker.
     pub fn remove(mut self) -> Result<(), CommandError> {
         self.definition.desired = self
             .lock
@@ -166,6 +167,7 @@ impl FactoryPool {
             .iter()
             .try_for_each(File::unlock)
             .map_err(SystemError)?;
+        // Wait for the background thread to delete the pool.
         while self.dir.exists() {
             thread::sleep(POLL_INTERVAL);
         }
