@@ -1,21 +1,21 @@
-//! A slot's sandbox: the directories in which its tasks run. They are emptied between tasks.
-//!
-//! The sandbox root is `box/`. Large input files and unpacked input directories (trees) can be
-//! provided by an overlay mount on the root, called the layer.
-//!
-//! A `CleanMark` is set on a directory after it has been cleaned, and stays valid until the
-//! directory changes. This saves listing the directory after every task.
+//! The sandbox: the directory in which a worker's slot runs its tasks, one after another.
 //!
 //! ```text
-//! slots/0/           the slot
-//!         box/       the sandbox: the working directory of tasks
-//!         box/here/  the working directory instead, of a task with inputs beside it (`../shared.dat`)
+//! slots/0/           the slot's directory
+//!         box/       the sandbox root, normally the task's working directory
+//!         box/here/  the working directory of a task with an input such as `../shared.dat`
 //!         tmp/       TMPDIR
 //!         out  err   standard output and standard error
 //!         copies/    private copies of large inputs, kept for later attempts
-//!         trees/     copies of input directories, kept for later attempts
-//!         layer/     links to large inputs that the sandbox shows; see `layer.rs`
+//!         trees/     copies of input directories ("trees"), kept for later attempts
+//!         layer/     links to large inputs, for the overlay described below
 //! ```
+//!
+//! Copying large files and trees is slow. If the host allows it, they are instead made visible by
+//! an overlay mount on `box/`, which the code also calls the layer (see `layer.rs`).
+//!
+//! The sandbox is emptied between tasks. To avoid listing each directory after every task, a
+//! cleaned directory gets a `CleanMark`, which stays valid until the directory changes.
 
 use std::ffi::{CStr, CString};
 use std::io;
@@ -208,8 +208,8 @@ impl Sandbox {
         // that tree, whether the tree is mounted or copied.
         let all_trees = InputTree::find_all(run);
         let files = layer::choose_files(store, run, &all_trees, levels);
-        // There are large files, but none was chosen, so they need private copies. Those copies are
-        // hard-linked into the sandbox, which is impossible once an overlay is mounted on it.
+        // `choose_files` chooses all of these files or none. If it chose none, they need private
+        // copies. Use no overlay then, because the copies cannot be hard-linked into an overlay.
         if files.is_empty() && !layer::large_inputs(run, &all_trees).is_empty() {
             return Ok(OverlayInputs::default());
         }

@@ -130,6 +130,7 @@ impl QueueConnection {
 impl Drop for QueueConnection {
     fn drop(&mut self) {
         if thread::panicking() {
+            // Keep the tasks' idempotency keys, so that a rerun can reuse their results.
             self.state.keep_keys();
         }
         // Ignore the error if the connection has already failed.
@@ -153,8 +154,8 @@ fn run(
             Client::connect_within(options.client.clone(), options.connect_timeout).await?;
         let mut progress = SubmitProgress::default();
         let numbering = client.numbering().await?;
-        // The master serves only this application, so any tasks that it already has date from
-        // before the application's restart. Resume the tasks whose outcomes are undelivered.
+        // If the master serves only this application, its existing tasks were submitted before the
+        // application restarted. Resume the tasks whose outcomes are undelivered.
         if options.master_use == MasterUse::Exclusive {
             let all_tasks = TaskSet::from_iter([(TaskId(1), numbering.last_used)]);
             let pending = client.pending(&all_tasks).await?.unwrap_or_default();

@@ -28,7 +28,7 @@ pub(crate) struct MasterJournal {
 
 impl MasterJournal {
     /// Rebuilds the state by replaying the journal at startup. Also collects the entries that the
-    /// event log lacks: `config.logged` is the last record that reached the event log.
+    /// event log lacks: `config.logged` is the last record that is known to be fully logged.
     pub fn replay(
         config: &MasterConfig,
         events: impl IntoIterator<Item = MasterEvent>,
@@ -48,8 +48,9 @@ impl MasterJournal {
         }
         state.take_unused_templates();
         let mut core_times = CoreTimes::default();
-        // Add the core time that the event log has not counted yet. If the log is complete up to
-        // record 10, it has also counted all or part of record 11, so start at record 12.
+        // Add the core time that the event log has not counted yet. One record can cause several
+        // lines, so if the log's last line belongs to record 11, `logged` is only 10. The log has
+        // already counted its lines for record 11, so start at record 12.
         let last_counted_lsn = config.logged.map_or(0, |logged| logged.0 + 1);
         for entry in unlogged
             .iter()

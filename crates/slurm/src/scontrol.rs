@@ -1,4 +1,4 @@
-//! `scontrol`: shows jobs and settings, and requeues jobs.
+//! Muster's replacement for Slurm's `scontrol`: shows jobs and settings, and requeues jobs.
 
 use std::env;
 

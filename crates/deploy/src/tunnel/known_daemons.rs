@@ -17,10 +17,10 @@ use muster_transport::route::Destination;
 use crate::cluster::catalog_addresses::replicas_of;
 use crate::cluster::daemon::Daemon;
 
-/// Where a resolver runs.
+/// Where a resolver runs, which determines the source of its addresses.
 pub enum Source {
-    /// On the host that ran `muster site add`, serving that site. `addresses` are the values of
-    /// `--address`.
+    /// On the host that ran `muster site add`, for the tunnel to the added site. `addresses` are
+    /// the values of `--address`.
     FirstHost {
         location: MasterLocation,
         addresses: Vec<String>,
@@ -108,8 +108,8 @@ impl KnownDaemons {
             .collect()
     }
 
-    /// Returns the addresses from options and invitations. Unless `destination` is a project, the
-    /// catalog replicas are included.
+    /// Returns the addresses given by the user (`configured`). Unless `destination` is a project,
+    /// the catalog replicas are included.
     pub fn given(&self, destination: &Destination) -> Vec<String> {
         if matches!(destination, Destination::Project(_)) {
             self.configured.clone()

@@ -167,6 +167,7 @@ impl Engine<'_> {
         let logged_ids: TaskSet = logged_ids
             .map(|identity| (identity.task, identity.task))
             .collect();
+        // From now on, calls fail if the master loses any of these tasks.
         client.rely_on(&logged_ids);
         // Ask which of the logged tasks still have an outcome to deliver.
         let pending = client.pending(&logged_ids).await?.unwrap_or(logged_ids);
@@ -188,8 +189,8 @@ impl Engine<'_> {
         client
             .check_room(QueueSize::of(new_count as u64, 0))
             .await?;
-        // `stores_submits` serves as a version check. Older masters do not report which outputs
-        // they have recomputed, so with them no intermediate files are kept at sites.
+        // Intermediate files can stay at sites only if the master reports which outputs it has
+        // recomputed. Older masters do not, and `stores_submits` serves as the version check.
         self.site_files.is_supported = client.stores_submits();
         Ok(adopted)
     }
@@ -212,10 +213,10 @@ impl Engine<'_> {
             else {
                 continue;
             };
-            // Suppose that B reads A's output, which was already downloaded. A master that was
-            // restored from a backup may run A again, and B would then read a different file than
-            // the user has. So if B's task comes from the backup, adopt it only together with A's
-            // task.
+            // If the master restored this task from a backup, adopt it only if the producers of its
+            // inputs are adopted too. Otherwise the master might rerun a producer whose output the
+            // user has already downloaded, and the task would read a different file than the user
+            // has.
             let is_from_backup = Some(task.task) <= last_task_in_backup;
             let is_producer_unchanged = |producer: &u32| {
                 let has_run = self.statuses[*producer as usize] != RuleStatus::Outdated;

@@ -1,5 +1,6 @@
 //! Finishes an attempt that uses checkpoints: determines whether it was interrupted, and whether it
-//! saved its state.
+//! saved its state. Saved state goes into a snapshot, a copy of the task's files and output
+//! streams from which the next attempt continues.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -110,9 +111,9 @@ impl SlotSupervisor<'_> {
             // Ignore errors, because a full disk is reported separately.
             let _ = io::Write::write_all(&mut io::stderr(), KILLED_PIPELINE_WARNING.as_bytes());
         }
-        // In the user's own directory, the saved state always counts as complete. Files there
-        // cannot be rolled back, so the next attempt continues from them in any case. It therefore
-        // needs this attempt's standard output and error, which a snapshot holds.
+        // If the task runs in the user's own directory (`in_place`), its state always counts as
+        // complete. Files there cannot be rolled back, so the next attempt continues from them in
+        // any case. A snapshot gives that attempt the matching standard output and error.
         //
         // In a sandbox, the state is incomplete after a crash, lost output or a full disk. It is
         // also incomplete if an input such as `../ref` has changed, because a snapshot covers only

@@ -2,8 +2,12 @@
 //! baselines.
 //!
 //! As in production, each end has its own thread and content store, and uses mutual TLS and digest
-//! verification. The baselines are a bare QUIC connection, TCP with TLS, the local copy that is
-//! used between processes on one host, and reading, hashing and writing without any connection.
+//! verification. The baselines are:
+//!
+//! - a bare QUIC connection;
+//! - TCP with TLS;
+//! - the local copy that processes on one host use instead of a connection;
+//! - the file work alone: reading, hashing and writing.
 
 use std::path::PathBuf;
 
@@ -70,9 +74,8 @@ struct TransferResults {
     ratio: f64,
     /// Reading, hashing and writing without a connection; absent with a simulated network.
     alone: Option<Speed>,
-    /// The CPU time of the store-to-store transfer, relative to its two parts measured separately:
-    /// the bare connection, and reading, hashing and writing. 1.0 means no overhead. This is the
-    /// median of the rounds. Absent with a simulated network.
+    /// The CPU time of the complete transfer relative to its parts, `contents / (bare + alone)`, as
+    /// the median of the rounds. 1.0 means no overhead. Absent with a simulated network.
     of_parts: Option<f64>,
     /// From store to store by a local copy; absent with a simulated network.
     one_host: Option<Speed>,
@@ -199,18 +202,8 @@ fn parse_percent(text: &str) -> Result<f64, String> {
 }
 
 fn speed(measurements: &[Measurement], bytes: u64) -> Speed {
-    let seconds = median(
-        measurements
-            .iter()
-            .map(|measurements| measurements.seconds)
-            .collect(),
-    );
-    let cpu_seconds = median(
-        measurements
-            .iter()
-            .map(|measurements| measurements.cpu_seconds)
-            .collect(),
-    );
+    let seconds = median(measurements.iter().map(|round| round.seconds).collect());
+    let cpu_seconds = median(measurements.iter().map(|round| round.cpu_seconds).collect());
     Speed {
         seconds,
         bytes_per_s: bytes as f64 / seconds,

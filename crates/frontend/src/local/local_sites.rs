@@ -34,8 +34,8 @@ pub struct LocalSitesPlan {
 
 /// The child process that supervises the sites. It is restarted if it exits.
 ///
-/// A dedicated thread starts the child, because the kernel terminates the child when the thread
-/// that started it exits. The child therefore cannot outlive this process.
+/// The kernel terminates the child when the thread that started it exits, so the child cannot
+/// outlive this process. The caller's thread may exit too early, so a dedicated thread starts it.
 #[derive(Debug)]
 pub struct LocalSites {
     control: Arc<Control>,
@@ -185,8 +185,8 @@ fn start_process(plan: &LocalSitesPlan, control: &Control) -> io::Result<Child> 
     // Use a separate process group, so that Ctrl-C reaches only the application, which then stops
     // the sites.
     command.process_group(0);
-    // Unblock all signals, because the C library starts its threads with signals blocked and the
-    // child would inherit that mask.
+    // Unblock all signals, because Muster's C library starts its threads with signals blocked and
+    // the child would inherit that mask.
     // SAFETY: a zeroed `sigset_t` is the empty set, and the call is safe between fork and exec.
     unsafe {
         command.pre_exec(|| {

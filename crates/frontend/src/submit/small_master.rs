@@ -29,8 +29,10 @@ pub(super) struct InputBudget {
 
 impl InputBudget {
     /// Waits for the previous group to finish, then takes the next group from `tasks` and uploads
-    /// its files, including the files in `template`, which all tasks share. If the master cannot
-    /// store the files of even a single task, that task is returned in `unreadable`.
+    /// its files, including the shared files in `template`. `tasks` holds `(row number, task)`.
+    ///
+    /// If the first task's files alone are too large for the master, that task is returned with its
+    /// error in `unreadable`, like a task whose files cannot be read.
     pub async fn send_group(
         &mut self,
         client: &Client,

@@ -81,7 +81,7 @@ fn group_by_size(shapes: &[(Resources, u32)]) -> Vec<LoggedWorkers> {
     counts.into_iter().map(to_logged).collect()
 }
 
-/// Logs that `tasks` were assigned to `child`.
+/// Logs the start of `tasks`. In the event log, a task starts when it is assigned to a child.
 pub(crate) fn log_started(
     journal: &MasterJournal,
     children: &ChildRegistry,

@@ -144,8 +144,8 @@ impl Tally {
     /// Records why the first blocked task cannot run. The next status update clears the reason.
     pub fn set_blocked_reason(&mut self, reason: String) {
         self.wait_reasons.insert(0, reason);
-        // Count the run as stalled only if the project has no tasks from other commands, which
-        // `running.1` indicates.
+        // Do not count the run as stalled if `running.1` is true, which means that other commands
+        // have tasks in the project too.
         self.is_stalled |= !self.running.1;
     }
 
@@ -285,6 +285,7 @@ pub(super) mod tests {
         let mut tally = Tally::new(30);
         let command = || vec!["sim".to_owned(), "a b".to_owned()];
         let stderr = "reading\nno \u{1b}[31mforce field\n";
+        // Each task fails with a different exit code. Only 20 distinct failures are described.
         for task in 1..=25 {
             let failed = ran(Err(Failure::Exit(2 + task as i32)), stderr);
             tally.count(&outcome(task, failed, 1), Some(command));

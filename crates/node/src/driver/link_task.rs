@@ -69,7 +69,7 @@ pub(super) struct LinkContext {
     pub(super) children: ChildLinks,
     pub(super) masters: LinkedMasters,
     pub(super) addresses: AddressBook,
-    /// Receives replication connections, such as mirror and backup requests.
+    /// Receives replication links, over which standbys and backups copy the master's state.
     pub(super) copies: Option<super::Copies>,
     pub(super) store: StoreHandle,
     pub(super) credentials: Arc<Credentials>,
@@ -159,7 +159,7 @@ async fn write_until_exit(
 }
 
 /// Gives a link the rights of the project's owner if its user is the owner or a deputy. A deputy is
-/// an account on a standby's host that may act for the owner.
+/// an account that may act for the owner from the host of a standby master.
 fn apply_owner_rights(link: Link, context: &LinkContext, owner: Option<&str>) -> Link {
     // A deputy does not get the owner's rights on replication links (`LinkKind::Copies`), because
     // those rights would let it appoint standbys and other deputies. Replication requests check for

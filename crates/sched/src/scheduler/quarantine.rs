@@ -1,16 +1,19 @@
 //! Quarantine: exponential back-off for a child (worker or foreman) on which every task fails. This
 //! module also finds stranded tasks, which no remaining child can run.
 //!
-//! ```text
-//!          host fault, or a failure streak           interval over             success
-//! healthy ───────────────────────────────> quarantined ───────────> on trial ───────────> healthy
-//!                                               ^                      │ fault or failure: twice the interval
-//!                                               └──────────────────────┘
-//! ```
+//! One host fault, such as a full disk, is enough to quarantine a worker. One task failure is not,
+//! because the task itself may be broken. It takes a streak of failures that is very unlikely given
+//! the failure rate of the other children.
 //!
-//! A host fault, such as a full disk, is enough to quarantine a worker. Task failures are not,
-//! because the tasks themselves may be broken. A child is suspected only if its streak of failures
-//! is very unlikely given the failure rate of other children.
+//! A quarantined child gets no tasks. Afterwards it is on trial, and gets one task at a time until
+//! a task succeeds. If it is quarantined again before that, the quarantine lasts twice as long.
+//!
+//! ```text
+//!          host fault or streak               time is up             success
+//! healthy ─────────────────────> quarantined ───────────> on trial ───────────> healthy
+//!                                     ^                      │ host fault or streak
+//!                                     └──────────────────────┘
+//! ```
 
 use muster_proto::outcome::{Failure, Loss, RunResult};
 use muster_proto::reason::QuarantineCause;

@@ -1,12 +1,14 @@
 //! Simulates file transfers between content stores.
 //!
 //! A fetch is one process's download of a file. In this module, `actor` downloads and `source`
-//! sends. A worker may try other workers as sources before its parent. A large file is streamed: a
-//! process forwards the file while still receiving it. A process's incarnation counts its starts,
-//! so a changed incarnation reveals a restart during a fetch.
+//! sends. A fetch can take several transfers, because a worker may try other workers as sources
+//! before it asks its parent. A transfer fails if the source's `incarnation` has changed, which
+//! means that the source has restarted.
 //!
-//! A channel is one direction of a network link. A transfer either shares its channels with other
-//! transfers, or runs at a fixed rate if the simulation has no channels.
+//! Large files are streamed: a process forwards the file while still receiving it.
+//!
+//! Concurrent transfers share the bandwidth of the channels that they cross, such as one direction
+//! of a network link, or a disk. If the simulation has no channels, they run at a fixed rate.
 
 use muster_proto::limits::PUSHED_BYTES_MAX;
 use muster_proto::limits::{DISTANT_RTT_MIN, WINDOW_BYTES_MAX};
@@ -59,6 +61,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let Some(process) = &mut self.actors[actor.0].process else {
             return;
         };
+        // The file is needed again, so cancel any pending deletion of it.
         process
             .gated_effects
             .retain(|(_, effect)| !effect.deletes(digest));
@@ -94,8 +97,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     /// otherwise `FetchDone`.
     fn schedule_fetch(&mut self, actor: ActorId, fetch: u64, latency_us: u64) {
         let incarnation = self.actors[actor.0].incarnation;
-        let fetches = self.actors[actor.0].process.as_ref();
-        let Some(pending) = fetches.and_then(|process| process.fetches.get(&fetch)) else {
+        let process = self.actors[actor.0].process.as_ref();
+        let Some(pending) = process.and_then(|process| process.fetches.get(&fetch)) else {
             return;
         };
         let (digest, bytes, source) = (pending.digest, pending.bytes, pending.source);
@@ -103,13 +106,14 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             latency_us,
             loss_ppm: 0,
         };
-        let pause = self.actors[actor.0]
+        let full_disk_pause = self.actors[actor.0]
             .details
             .store
             .paused_until
             .since(self.now);
         let queueing_delay = self.queue_delay(actor, source) + self.queue_delay(source, actor);
-        let delay = pause + queueing_delay + self.network.packet_delay(route, &mut self.rng);
+        let delay =
+            full_disk_pause + queueing_delay + self.network.packet_delay(route, &mut self.rng);
         if self.actors[actor.0].details.contents.contains_key(&digest) {
             // The file is already in the store, so finish immediately.
             let event = ScheduledEvent::FetchDone {
@@ -222,7 +226,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         };
         let (child, parent) = (&self.actors[child.0], &self.actors[parent.0]);
         parent.processor.as_ref()?;
-        // A master's own latency is the minimum for its foremen and workers, but not for users.
+        // The child's configured latency applies. Between a master and its foremen or workers, the
+        // master's configured latency applies instead if it is higher.
         let has_latency_floor = parent.role == Role::Master && child.role != Role::User;
         Some(child.details.spec.latency_us.max(if has_latency_floor {
             parent.details.spec.latency_us
@@ -360,7 +365,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         true
     }
 
-    /// Suspends a transfer until its source has received more.
+    /// Suspends a transfer until its source has received more of the file.
     fn wait_for_source(&mut self, source: ActorId, digest: Digest, event: ScheduledEvent) {
         if let Some(process) = &mut self.actors[source.0].process {
             process

@@ -4,6 +4,9 @@
 //! holds the groups at their offsets, and `partial/<digest>.pairs` holds the hash pairs (the inner
 //! nodes of the hash tree) that verify them. Only verified data is written. After a crash, the next
 //! transfer checks which groups are present.
+//!
+//! Another process could modify data after it was verified. So the complete file is hashed again
+//! before use, unless its metadata and an inotify watch show that no other process has touched it.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
@@ -310,8 +313,8 @@ impl ContentStore {
         Ok(reservation)
     }
 
-    /// Syncs a complete file before it is published, so that the journal does not have to wait for
-    /// it.
+    /// Syncs a complete file before it is published, so that a later journal sync does not have to
+    /// wait for the file's data.
     ///
     /// # Errors
     /// Fails if the data cannot be synced to disk.

@@ -18,7 +18,8 @@ use super::{
     object_path,
 };
 
-/// Which files may be hard-linked from another store instead of copied.
+/// Which files may be hard-linked from another store instead of copied. A task that writes to a
+/// hard-linked file would corrupt both stores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LinkPolicy {
     /// All files are copied.
@@ -48,8 +49,8 @@ impl ContentStore {
     /// Imports a file from the store in the directory `other_root`. During a copy, `on_progress` is
     /// called periodically.
     ///
-    /// The file is verified by hashing. A hard-linked file skips this step if it has a seal, a mark
-    /// that shows that the file is unchanged since its last verification.
+    /// The file is verified by hashing. A hard-linked file is not hashed if it is sealed, that is,
+    /// marked as unchanged since its last verification.
     ///
     /// # Errors
     /// Returns [`ContentError::Absent`] if the other store has no readable file of this length, and

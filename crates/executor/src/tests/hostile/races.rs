@@ -85,6 +85,7 @@ fn a_file_that_changes_while_it_is_collected_is_stored_whole_or_not_at_all() {
         ),
     ];
     let cases = cases.iter().map(|(case, ..)| *case);
+    // `hostile-cases.md` must list exactly these case names.
     assert_listed("race", cases.chain(removal_cases));
     remove_tree::remove_tree(&root).expect("removed");
 }

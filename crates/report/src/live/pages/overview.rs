@@ -53,6 +53,7 @@ fn phases(project: &LiveProject) -> Markup {
             .text(count(tasks));
         headline(phase.as_str(), phase.label(), number)
     });
+    // Finished tasks whose outcome the master has forgotten.
     let forgotten = (phases.forgotten > 0).then(|| {
         headline(
             "forgotten",
@@ -173,8 +174,8 @@ fn wait_reasons_section(project: &LiveProject) -> Markup {
             .queue
             .map(|task| task.0.to_string())
             .unwrap_or_default();
-        // This row counts the queued tasks that are left over from the rows above. It gets no link,
-        // because the task list has no filter for exactly these tasks.
+        // After the rows for individual queues, one row counts all other queued tasks. That row
+        // gets no link, because the task list has no filter for exactly these tasks.
         if reason.phase == Phase::Queued && queue.is_empty() && row > 0 {
             continue;
         }

@@ -84,6 +84,7 @@ impl TopologyBuilder {
         let tasks = (0..(slots * WORK_PER_MASTER.0 / run_time_us).max(1)).map(|_| {
             self.tasks_generated += 1;
             let task = ChaosTask::plain(self.tasks_generated, run_time_us);
+            // Extend the test's deadline by the run time, with a margin.
             self.total_work += Span(2 * run_time_us);
             TaskBody {
                 argv: task.to_argv().unwrap_or_default(),

@@ -85,6 +85,7 @@ impl TopologyBuilder {
         let is_excluding = workers.len() > 1 && rng.permille(200);
         let excluded = is_excluding.then(|| self.actors[rng.pick(&workers).0].peer.name.clone());
         let template = Template {
+            // `play` is the simulated program. Its arguments describe how it behaves.
             command: Command::Exec(Argv::new(&["play"]).unwrap_or_default()),
             resources: Resources::cores(1),
             policy: Policy {
@@ -109,7 +110,8 @@ impl TopologyBuilder {
                     rng.between(run_max_us / 2, run_max_us),
                 )
             };
-            // Allow for stragglers, which take ten times as long.
+            // `total_work` sets the test's deadline. Allow for stragglers, which take ten times as
+            // long.
             self.total_work += Span(10 * run_max_us);
             TaskBody {
                 argv: task.to_argv().unwrap_or_default(),

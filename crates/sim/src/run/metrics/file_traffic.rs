@@ -19,8 +19,8 @@ pub(super) struct FileTraffic {
 }
 
 impl FileTraffic {
-    /// Creates the counters. A file in the scenario's job lists gets its own counter if several
-    /// tasks read it and no task writes it.
+    /// Creates the counters. Where the scenario lists its tasks (jobs) individually, a file gets
+    /// its own counter if several tasks read it and no task writes it.
     pub fn new(scenario: &Scenario) -> FileTraffic {
         let mut shared = BTreeMap::new();
         for work in &scenario.work {
@@ -102,6 +102,5 @@ impl FileTraffic {
     }
 }
 
-/// Maximum number of files in a report. Further files add little information, because they cause
-/// either little traffic or equal amounts.
+/// Maximum number of files in a report.
 const REPORTED_MAX: usize = 20;
