@@ -35,15 +35,15 @@ pub(crate) fn is_valid_message(
     replica: &ValidationContext,
 ) -> bool {
     let is_read = matches!(message.body, MessageBody::ReadIndex { .. });
-    // The sender must be the node that the link authenticated. The receiver must be this replica's
-    // current id, which changes when its storage is wiped. Only reads may have term 0, because the
-    // library treats a message with term 0 as local. Very high terms would overflow in later
-    // elections.
+    // The sender must be the node that the link authenticated.
     message.from == from
+        // A replica gets a new id when its storage is wiped. Drop messages for its old id.
         && message.to == replica.id
         && from != replica.id
         && from.0 != 0
+        // Only reads may have term 0, because the library treats such a message as local.
         && (message.term == 0) == is_read
+        // A very high term would overflow in later elections.
         && message.term <= TERM_OR_INDEX_MAX
         && is_valid_body(message, replica)
 }

@@ -45,7 +45,9 @@ pub fn has_wildcard_directory(name: &str) -> bool {
 /// this is `out/*`, so only `out` is created.
 ///
 /// The name is cut after the first `*` or `?`, but not at a bracket, because brackets are common in
-/// real directory names such as `run[1]`. The name of a `Required` output is taken literally.
+/// real directory names such as `run[1]`.
+///
+/// The name of a `Required` output (one that the task must write) is taken literally and not cut.
 pub(super) fn name_to_prepare(output: &OutputFile) -> RelPath {
     let name = output.name.as_str();
     name.find(['*', '?'])

@@ -28,8 +28,8 @@ pub const URL_BYTES_MAX: usize = 2_048;
 /// Maximum bytes in one path component: Linux's `NAME_MAX`. Longer names are rejected up front,
 /// because the file system's error would look like a disk fault.
 pub const PART_BYTES_MAX: usize = 255;
-/// Maximum bytes in a task's program and arguments. With the usual stack limit, Linux passes at
-/// most 2 MiB to a program, but a shell can read a longer command from a file.
+/// Maximum bytes in all words of a command: the program and its arguments. This exceeds Linux's
+/// usual limit of 2 MiB, because a shell can read a longer command from a file.
 pub const WORDS_BYTES_MAX: usize = 4 << 20;
 /// Maximum bytes in one argument on Linux, including its NUL. Listings and wire version 9 apply
 /// this limit to the whole command line.
@@ -97,14 +97,15 @@ pub const UNSENT_STREAM_BYTES_MAX: usize = 512 << 10;
 /// outputs.
 pub const ABSENT_MASTER_GRACE: Span = Span::secs(7 * 24 * 3_600);
 
-// Frames and links.
-
 /// A task is killed if its sandbox has more files and directories than this. Removing a million
 /// takes seconds.
 pub const SANDBOX_FILES_MAX: u64 = 1 << 20;
 /// A task is killed if it has more processes than this, which exceeds the hardware threads of
 /// current hosts.
 pub const PROCESSES_MAX: u64 = 4_096;
+
+// Frames and links.
+
 /// Maximum bytes in a frame's payload: about 10 000 small tasks. Bounds the read buffer of each
 /// link.
 pub const FRAME_BYTES_MAX: usize = 1 << 20;
@@ -225,8 +226,8 @@ pub const LINGER_MAX: Span = Span::millis(20);
 pub const SITE_LINGER_MAX: Span = Span::millis(250);
 /// How long a master keeps an unreferenced file, because the next submit often has the same inputs.
 pub const UNNEEDED_GRACE: Span = Span::secs(60);
-/// How long a master keeps an uploaded file whose submit has not arrived. The user may still be
-/// uploading other files.
+/// How long a master keeps a file that a client has announced for a coming submit. The client may
+/// still be uploading other files.
 pub const ANNOUNCED_GRACE: Span = Span::secs(24 * 3_600);
 /// The unit in which caches count file sizes: a typical filesystem block.
 pub const DISK_BLOCK_BYTES: u64 = 4_096;
@@ -248,8 +249,8 @@ pub const WORKER_GRACE: Span = Span::secs(6);
 /// keep running meanwhile. With the connection timeout, the total is a minute after the last
 /// contact.
 pub const FOREMAN_GRACE: Span = Span::secs(46);
-/// The longest default wait for a disconnected foreman. Applies to tasks that have run at its site
-/// for at least this long.
+/// The wait for a disconnected foreman is longer for tasks that have run longer at its site. By
+/// default, it grows up to this limit.
 pub const FOREMAN_GRACE_MAX: Span = Span::secs(3_600);
 /// How long a restarted foreman waits for its workers to reconnect (guarantee F4) before it
 /// declares its list of held tasks complete.
@@ -352,11 +353,10 @@ pub const FAN_OUT_TIMEOUT: Span = Span::millis(500);
 pub const EXPLAINED_MAX: usize = 512;
 /// Maximum bytes in one sentence of an explanation, so that the whole answer fits a frame.
 pub const EXPLAINED_BYTES_MAX: usize = 1 << 10;
-/// Maximum bytes in the structured value that accompanies a status or `muster explain` message. If
-/// the value is larger, only the message's text is sent.
+/// Maximum bytes in the kind of a status or `muster explain` message: the structured value that
+/// accompanies its text. If the kind is larger, only the message's text is sent.
 pub const KIND_BYTES_MAX: usize = 4 << 10;
-/// Maximum total bytes in the structured values of one list of messages, so that values and texts
-/// together fit a frame.
+/// Maximum total bytes in the kinds of one list of messages, so that the list fits a frame.
 pub const KINDS_BYTES_MAX: usize = 128 << 10;
 
 // The catalog: a Raft-replicated directory. Its entries, such as projects, sites and settings, are
@@ -431,6 +431,8 @@ const _: () = assert!(
     "one task or report always fits a frame"
 );
 
+// Submits, task placement, disks and usage.
+
 /// Maximum bytes of client data, such as the command line, that a master stores with a submit.
 pub const SUBMIT_NOTE_BYTES_MAX: usize = 128 << 10;
 /// Memory limit for a master's history of submits, enough for at least 20 000 ordinary command
@@ -445,8 +447,8 @@ pub const EXCLUDED_BYTES_MAX: usize = 2 << 10;
 /// Maximum number of times that a task is moved off a possibly faulty host, so that the host's
 /// fault does not fail the task (guarantee S2).
 pub const MOVES_MAX: u8 = 2;
-/// A failure within this run time may be the host's fault. A program that has run longer evidently
-/// works on that host.
+/// A task that fails within this run time has failed "at once", which may be the host's fault. A
+/// program that has run longer evidently works on that host.
 pub const AT_ONCE_MAX: Span = Span::secs(10);
 /// Maximum number of tasks that a site reports as waiting, or that a parent recalls at once.
 pub const RECALLED_MAX: usize = 1_000;

@@ -23,8 +23,8 @@ pub trait Numbered: Copy {
     fn of(number: u64) -> Self;
 }
 
-/// An ordered map. Look-ups, insertions and removals cost O(1) where keys are dense; an insertion far from all other keys
-/// costs O(distance / 64).
+/// An ordered map. Look-ups, insertions and removals cost O(1) where keys are dense; an insertion
+/// far from all other keys costs O(distance / 64).
 pub struct SeqMap<K, V> {
     /// The pages from the smallest key to the largest. The first and last pages are never `None`.
     pages: VecDeque<Option<Box<Page<V>>>>,
@@ -122,7 +122,7 @@ impl<K: Numbered, V> SeqMap<K, V> {
 
     /// Iterates over the entries in key order.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (K, &V)> {
-        self.pages_in(0..self.pages.len())
+        self.entries_in_pages(0..self.pages.len())
     }
 
     pub fn keys(&self) -> impl DoubleEndedIterator<Item = K> {
@@ -142,7 +142,7 @@ impl<K: Numbered, V> SeqMap<K, V> {
     /// Iterates over the entries in `range`, in key order. Costs O(entries + range width / 64).
     pub fn range(&self, range: impl RangeBounds<K>) -> impl Iterator<Item = (K, &V)> {
         let numbers = numbers(range);
-        self.pages_in(self.pages_of(&numbers))
+        self.entries_in_pages(self.pages_of(&numbers))
             .filter(move |(key, _)| numbers.contains(&key.number()))
     }
 
@@ -156,7 +156,7 @@ impl<K: Numbered, V> SeqMap<K, V> {
             match &self.pages[index] {
                 Some(page) if is_whole => page.used as usize,
                 Some(_) => {
-                    let keys = self.pages_in(index..index + 1);
+                    let keys = self.entries_in_pages(index..index + 1);
                     keys.filter(|(key, _)| numbers.contains(&key.number()))
                         .count()
                 }
@@ -178,7 +178,7 @@ impl<K: Numbered, V> SeqMap<K, V> {
                 .min(self.pages.len())
     }
 
-    fn pages_in(&self, pages: Range<usize>) -> impl DoubleEndedIterator<Item = (K, &V)> {
+    fn entries_in_pages(&self, pages: Range<usize>) -> impl DoubleEndedIterator<Item = (K, &V)> {
         let base = self.base;
         let allocated_pages = pages
             .filter_map(move |index| Some((base + index as u64, self.pages.get(index)?.as_ref()?)));

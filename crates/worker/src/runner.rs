@@ -20,7 +20,7 @@ pub struct RunId(pub u64);
 pub enum RunnerCommand {
     /// Start a run, or queue it behind another. Answered by [`RunnerEvent::Ended`].
     Start(Box<StartRun>),
-    /// Return a queued run unless it has started.
+    /// Withdraw a queued run unless it has started.
     Recall(RunId),
     /// Tell a run to exit, and kill the run if it does not exit in time. The timeout is the run's
     /// grace time or the given span, whichever is shorter. [`RunnerEvent::Ended`] still follows.
@@ -62,8 +62,8 @@ pub enum RunnerEvent {
 #[derive(Debug)]
 pub struct StartRun {
     pub run: RunId,
-    /// The running or queued run to wait for. This run then starts in the same slot without another
-    /// command.
+    /// The run behind which this run is queued. When that run ends, this run starts in the same
+    /// slot without another command.
     pub after: Option<RunId>,
     pub attempt: AttemptId,
     /// Program and arguments.

@@ -41,8 +41,8 @@ pub struct Rounds<'a> {
     polls: Interval,
     /// Each replica's state file from the previous round.
     states: Vec<Option<ReturnedFile>>,
-    /// Tasks whose outcomes have been received but not acknowledged. The master keeps their files
-    /// until the acknowledgement.
+    /// Tasks whose outcomes have been received but not marked as delivered. The master keeps their
+    /// files until then.
     undelivered: Vec<TaskId>,
 }
 
@@ -145,21 +145,21 @@ impl<'a> Rounds<'a> {
             .collect();
         let ranges = self.client.submit(self.tasks.template(), bodies).await?;
         self.record.submitted(self.clock.now());
-        // The new tasks now reference the previous round's states, so it is safe to acknowledge
-        // that round.
+        // The new tasks now reference the previous round's states, so the master keeps those files
+        // even after that round is marked as delivered.
         self.client.mark_delivered(&self.undelivered).await?;
         self.undelivered = ids(&ranges);
         let mut watch = OutcomeWatch::of(self.client, ranges);
         let mut outcomes: Vec<Outcome> = Vec::new();
         while outcomes.len() < tasks.len() {
             tokio::select! {
-                more = watch.next() => {
-                    let mut more = more?;
-                    if let Some((task, _)) = more.taken.pop_first() {
+                batch = watch.next() => {
+                    let mut batch = batch?;
+                    if let Some((task, _)) = batch.taken.pop_first() {
                         return Err(ClientError::ResultTaken { task }.into());
                     }
-                    more.outcomes.iter().for_each(|outcome| self.record_outcome(outcome));
-                    outcomes.extend(more.outcomes);
+                    batch.outcomes.iter().for_each(|outcome| self.record_outcome(outcome));
+                    outcomes.extend(batch.outcomes);
                 }
                 _ = self.polls.tick() => self.poll(rounds).await?,
             }

@@ -1,6 +1,7 @@
 //! Collects files that the user does not receive, but that are needed later.
 //!
-//! The task's next attempt needs the additional files of a checkpoint snapshot.
+//! An interrupted task resumes from a snapshot of its files. Besides the checkpoint files, that
+//! snapshot needs, for example, the outputs that the task has written so far.
 //!
 //! Dependent tasks need complete output directories. For example, if `data/` is both an input and
 //! an output, they also need the files in `data/` that this task left unchanged.
@@ -93,6 +94,7 @@ impl Collector<'_> {
                 result.map_err(|error| store_failure(name.as_str(), &error))?;
             }
         }
+        // `finish_pack` appends the archive of packed files to `outputs`, if there is one.
         let pack_index = self.outputs.len();
         self.finish_pack()?;
         if let Some(pack) = self.outputs.get_mut(pack_index) {
@@ -105,8 +107,8 @@ impl Collector<'_> {
     /// archive). `input` refers to its stored content, and is `None` if the input was unpacked from
     /// an archive.
     ///
-    /// The first `SEPARATE_FILES_MAX` outputs are separate. Large files and files that stay at the
-    /// site remain separate until the result's file list is half full.
+    /// The first `SEPARATE_FILES_MAX` outputs are separate. After that, only large files and files
+    /// that stay at the site are separate, and only until the result's file list is half full.
     fn add_unchanged(
         &mut self,
         name: &RelPath,

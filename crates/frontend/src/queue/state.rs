@@ -1,8 +1,10 @@
 //! The state that the application's threads share with the connection thread.
 //!
-//! A task has a *number* in the queue, and an *id* once the master has received it. A task is
-//! *open* until its outcome arrives. The application *takes* the outcome, processes it, and then
-//! *accepts* it. Only accepted outcomes are acknowledged to the master.
+//! 1. The application submits a task, and the queue gives it a *number*.
+//! 2. The master assigns the task an *id*, which the connection thread *registers* here.
+//! 3. The task stays *open* until its outcome arrives.
+//! 4. The application *takes* the outcome, processes it, and then *accepts* it.
+//! 5. The connection thread acknowledges the accepted outcome to the master.
 //!
 //! *Earlier* tasks were submitted by an earlier process, that is, before the application was
 //! restarted. A task with a *key* can reuse the result of an earlier task with the same key.
@@ -152,8 +154,8 @@ struct StateFields {
     /// The earlier tasks whose outcomes this queue waits for.
     earlier: BTreeMap<TaskId, LoggedSubmission>,
     /// Earlier tasks with keys, for which the queue does not wait yet. If the restarted application
-    /// first waits for results, these tasks move to `earlier`. If it first submits a task with a
-    /// key, this map is cleared.
+    /// begins by waiting for results, they move to `earlier`. If it begins by submitting a keyed
+    /// task, it finds its earlier tasks by key, so this map is cleared.
     dormant: BTreeMap<TaskId, LoggedSubmission>,
     /// The tasks whose results the application has taken, and whose keys are released on close.
     /// `None` if all keys are to be kept.
@@ -332,7 +334,7 @@ impl QueueState {
         for (number, task, destinations) in adopted {
             let open_task = OpenQueueTask {
                 destinations,
-                // Use the current time, because a time of 0 would mark the task as an earlier task.
+                // The task now belongs to this process. A time of 0 would mark it as earlier.
                 submitted_ms: wall_ms(),
                 task: Some(task),
                 ..OpenQueueTask::default()
@@ -547,8 +549,8 @@ impl QueueState {
         self.lock().numbers.contains_key(&task)
     }
 
-    /// Ends a task whose outcome has arrived; returns its record. `None` if it is not a task of this queue, or not
-    /// registered yet.
+    /// Ends a task whose outcome has arrived; returns its record. Returns `None` if the task does
+    /// not belong to this queue or is not registered yet.
     pub fn end_task(&self, task: TaskId) -> Option<(QueueTaskRecord, Vec<OutputDestination>)> {
         let mut state = self.lock();
         let (number, open_task) = if let Some(number) = state.numbers.remove(&task) {
@@ -568,7 +570,7 @@ impl QueueState {
         Some((record, open_task.destinations))
     }
 
-    /// Ends a task that was not submitted.
+    /// Fails a task whose outcome will never arrive, for example because it was not submitted.
     pub fn fail_task(&self, number: u64, error: TaskError) {
         self.map_rows.remove(number);
         let mut state = self.lock();
@@ -593,6 +595,7 @@ impl QueueState {
                 state.ready.push_back(ended);
                 continue;
             };
+            // An id of 0 means that the task never reached the master.
             state
                 .accepted
                 .extend((ended.task > 0).then_some(TaskId(ended.task)));

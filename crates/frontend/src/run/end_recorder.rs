@@ -1,4 +1,7 @@
 //! Appends each task's outcome to the record of its run, whichever command submitted the task.
+//!
+//! A run's record is the local history that `muster runs` shows, and from which a resumed run
+//! learns which tasks are finished. A `RunPart` is the run's original submit or one of its retries.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -99,7 +102,7 @@ impl EndRecorder {
             .as_mut()
             .map(|store| store.add(streams, entry.failure.is_none()))
         {
-            Some(Ok(place)) => entry.streams = place,
+            Some(Ok(location)) => entry.streams = location,
             Some(Err(error)) => {
                 self.warnings.push(format!(
                     "the standard output and error of tasks cannot be saved for `muster logs`: {error}"
@@ -127,6 +130,7 @@ impl EndRecorder {
                 .take(DELIVERED_MAX)
                 .collect();
         }
+        // `row` is `None` if another command submitted the task, as with `muster wait`.
         let chosen_dir = task.row.is_none().then(|| task.output_dir.to_owned());
         self.pending.entry(run).or_default().push(PendingOutcome {
             entry,
@@ -220,6 +224,7 @@ impl EndRecorder {
                 // still run the task. A resume finds finished tasks by their identity digest, so
                 // invert the digest's bits to prevent a match.
                 let is_elsewhere = |dir: &PathBuf| {
+                    // Only the submitting command can write the planned stdout and stderr files.
                     start.has_stream_files
                         || !files.is_empty()
                             && start.locate(&start.recorded_path(dir))

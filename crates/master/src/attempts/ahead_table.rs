@@ -2,8 +2,8 @@
 //!
 //! A *lease ahead* gives a task to a site while the task's predecessors (the tasks that it depends
 //! on) are still unfinished there. The site can then continue a chain of dependent tasks without
-//! the master (guarantee F8). The lease takes up no worker slot until the task can start. To
-//! *recall* a lease is to ask the site to give the task back.
+//! the master (guarantee F8). The lease takes up no worker slot until the task can start. If more
+//! urgent tasks wait for the site, the master *recalls* the lease: it asks for the task back.
 //!
 //! The *depth* is the number of consecutive leases ahead in a chain. For example, in the chain A,
 //! B, C with A running, B has depth 1 and C has depth 2.
@@ -36,7 +36,7 @@ pub(crate) struct LeasesAhead {
 /// A lease ahead that has no slot.
 #[derive(Debug)]
 struct HeldLease {
-    /// The predecessor with the greatest depth.
+    /// The predecessor with the greatest depth, which is the previous task in the chain.
     predecessor: TaskId,
     /// The depth of the lease when it was granted.
     depth: u64,

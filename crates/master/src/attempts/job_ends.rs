@@ -2,17 +2,17 @@
 //! three-hour task without checkpoints would restart forever in one-hour Slurm jobs. The master
 //! therefore requests a larger job, and fails a task that no job can finish (guarantee S2).
 //!
-//! ```text
-//!         uses up a job                            uses up a job                no worker has more
-//! task ───────────────────> larger job if its ───────────────────> larger job ────────────────────> fails
-//!                           pool may ask for one
-//! ```
+//! A task *uses up* a job if it saved no new checkpoint, although it had at least three quarters of
+//! the job's time or all of its memory.
 //!
-//! A task *uses up* a job if it had the whole job but saved no new checkpoint. The whole job means
-//! at least three quarters of its time, or all of its memory. A task that had only part of the job
-//! is first retried on a worker with more time or memory. The higher requirement is stored in a
-//! *variant*, a modified copy of the task's submitted settings. A *pool* is the part of a foreman
-//! that submits batch jobs.
+//! 1. After the first used-up job, the master requests a larger job from the pools, which submit
+//!    the batch jobs. If they cannot provide one, the task gets another job of the same size.
+//! 2. After the second, the task needs a worker that already offers more time or memory. If there
+//!    is no such worker, the task fails.
+//!
+//! A task that had a smaller part of the job is simply retried, usually with a higher time or
+//! memory requirement. Raised requirements are stored in a *variant*, a modified copy of the task's
+//! submitted settings.
 //!
 //! An in-place task (one that runs in the user's own directory) is never failed this way, because
 //! it may keep checkpoints that Muster cannot see. The master only warns.
@@ -38,7 +38,7 @@ use crate::journal::MasterJournal;
 use crate::views::history::TaskEvent;
 use crate::{DurableState, Effect};
 
-/// The attempts that were interrupted by a job's end, and the tasks that have used up whole jobs.
+/// The attempts that were interrupted by a job's end, and the tasks that have used up jobs.
 #[derive(Debug, Default)]
 pub(crate) struct JobEndTracker {
     /// Tracks how the jobs of directly connected workers end.
@@ -75,11 +75,11 @@ struct UsedUpJob {
 /// The job that a task needs after it has used up a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum NextJob {
-    /// A whole job of the same size.
+    /// Another job of the same size.
     Same,
     /// A larger job, requested from the pools, which may refuse.
     Requested,
-    /// A larger job that is already available. The task fails if there is none.
+    /// A larger job that a worker already offers. The task fails if there is none.
     Offered,
     /// No further job: the task fails.
     None,
@@ -88,6 +88,7 @@ enum NextJob {
 impl JobEndTracker {
     /// Queues the attempts that a job's end has interrupted.
     pub fn add(&mut self, frame: JobEnded) {
+        // Either the worker announced its shutdown, or it just disappeared.
         let loss = if frame.was_announced {
             Loss::Evicted
         } else {
@@ -255,7 +256,8 @@ impl Attempts {
             // The task ran for less than a quarter of the job, so its requirements stay as they
             // are.
             JobEndCause::TimeLimit if run_time < quarters(end.time, 1) => return None,
-            // The task had only part of the job. Prefer a worker with at least that much time left.
+            // The task had only part of the job. It needs at least `run_time`, so prefer a worker
+            // with that much time left.
             JobEndCause::TimeLimit if run_time < quarters(end.time, 3) => {
                 let need = TimeNeed::Preferred(rounded_down(run_time));
                 self.change_variant(state, task, |settings| {
@@ -352,8 +354,8 @@ impl Attempts {
                     whole_minutes(nearly_all).max(rounded_down(quarters(last_job.time, 3))),
                 ));
             } else {
-                // Add a margin, so that an equal job whose worker started slightly faster does not
-                // count as longer.
+                // Require 5/4 of the last job's time, plus a margin. An equal job whose worker
+                // started slightly faster must not count as longer.
                 let span = rounded_down(quarters(last_job.time, 5) + START_SPREAD);
                 settings.time_need = Some(TimeNeed::Required(span));
             }
@@ -407,7 +409,7 @@ fn whole_minutes(span: Span) -> Span {
     Span(span.0 - span.0 % Span::secs(60).0)
 }
 
-/// A task that starts within this time of a job's start counts as having had the whole job.
+/// How late in a job a task may start when it asks for nearly the whole job.
 const LATE_START: Span = Span::secs(60);
 /// The interval between checks of the tasks that wait for larger jobs.
 const CHECK_INTERVAL: Span = Span::secs(1);

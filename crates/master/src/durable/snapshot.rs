@@ -45,7 +45,7 @@ pub enum StatePart {
     SiteOutputs(Vec<(Digest, SiteOutput)>),
     /// Redundant copies of site outputs, which their holders must delete.
     SurplusCopies(Vec<(Peer, Digest)>),
-    /// The tasks that produced site outputs, grouped by template.
+    /// The tasks that made site outputs, grouped by template.
     Makers(Arc<Template>, Vec<(TaskId, MadeOutputs)>),
     /// Recomputing tasks, each with the outputs that it recomputes.
     Recomputing(Vec<(TaskId, Vec<Digest>)>),
@@ -182,9 +182,9 @@ impl DurableState {
         let open = self.open.iter().map(|(task, open)| (task, open.clone()));
         let failed = self.failed.iter().map(|(task, open)| (task, open.clone()));
         let outcomes = self.undelivered.values().map(Cow::into_owned);
-        // An outcome whose stdout and stderr were moved to a file is kept encoded in memory.
-        // Decoding makes it several times larger, so put at most 512 of these outcomes into a
-        // batch.
+        // The outcomes in `packed_streams`, whose stdout and stderr were moved to a file, are kept
+        // encoded in memory. Copying one into a batch decodes it, which makes it several times
+        // larger. So raise their weight until at most 512 fit in a batch.
         let outcome_weight = |outcome: &Outcome| {
             if self.packed_streams.contains_key(&outcome.task) {
                 outcome.weight().max(BODY_BYTES_MAX / 512)

@@ -28,6 +28,7 @@ pub fn cancel(args: &CancelArgs) -> Result<ExitCode, CommandError> {
     let (name, text) = (master.name()?, args.selector.join(","));
     let tasks = TaskFilter::parse(&text, &master)?;
     let (count, is_submitter) = master.with_client(async |client| {
+        // A master that has lost a task may have reissued its number to a different task.
         check_not_reissued(&text, &name, &client.numbering().await?)?;
         // A site's reserve is a set of waiting tasks that it may start while disconnected. The
         // master cannot tell whether such tasks still match `waiting` or `running`.
@@ -39,6 +40,7 @@ pub fn cancel(args: &CancelArgs) -> Result<ExitCode, CommandError> {
         }
         let mut ranges = tasks.ranges(client).await?;
         if matches!(TaskSelector::parse(&text), Ok(TaskSelector::All)) {
+            // Ask before cancelling other people's tasks.
             ranges = confirm_others(client, ranges, "Cancel those tasks too?").await?;
         }
         let mut count = 0;

@@ -46,8 +46,9 @@ impl Scheduler {
         }
     }
 
-    /// Sets the hash of a worker's search paths. Workers count as one host only if their site, host
-    /// name and hash match. Until this is called, each worker counts as a separate host.
+    /// Sets the hash of a worker's search paths, such as `PATH`. Different paths may find different
+    /// programs, so workers count as one host only if their site, host name and hash match. Until
+    /// this is called, each worker counts as a separate host.
     pub fn set_search_paths(&mut self, child: ChildId, search_paths: u64) {
         if let Some(number) = self.children.find(child) {
             self.children.get_mut(number).identify_host(search_paths);
@@ -70,8 +71,8 @@ impl Scheduler {
             self.estimates.cpus_of(site).note_workers(shapes);
             // After an attempt is lost on a child, the task avoids that child. If a site lost all
             // its workers and now has new ones, there is no reason to avoid it any more. Tasks
-            // remember the child by its `offer_period_id`, so an unused value there ends the
-            // avoidance.
+            // remember the child by its `offer_period_id`, so replacing that id ends the
+            // avoidance. The join order counter merely supplies an unused value.
             let had_no_workers = self.children.get(number).shapes.is_empty();
             if had_no_workers && !shapes.is_empty() {
                 let unused_id = self.children.next_join_order();

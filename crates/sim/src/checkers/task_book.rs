@@ -95,7 +95,7 @@ impl BookedTask {
         self.description.program.task_uid
     }
 
-    /// Returns whether the task succeeded, or `None` if it has no outcome yet.
+    /// Returns whether the outcome is "done" (success), or `None` if there is no outcome yet.
     pub fn is_done(&self) -> Option<bool> {
         self.outcome.as_ref().map(|(outcome, _)| outcome.is_done())
     }

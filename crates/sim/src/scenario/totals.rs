@@ -1,5 +1,5 @@
-//! Resolves `total_workers` and `tasks_per_worker`, whose effect depends on other keys. They let a
-//! parameter sweep vary, for example, the number of sites while the number of workers stays fixed.
+//! Resolves the scenario keys `total_workers` and `tasks_per_worker`, which depend on other keys.
+//! They let a parameter sweep vary, for example, the number of sites for a fixed number of workers.
 
 use muster_proto::limits::CHILDREN_MAX;
 
@@ -66,7 +66,8 @@ fn apply_total_workers(scenario: &mut Scenario) {
             .sites
             .iter()
             .find(|site| Some(&site.name) == pool.site.as_ref());
-        // With zero sites, the workers connect directly to the masters over the site's link.
+        // A site entry describes `count` identical sites. With a count of 0 there is no foreman,
+        // and the workers connect directly to the masters, with that entry's network link.
         if let Some(site) = site.filter(|site| site.count == 0) {
             (pool.site, pool.link) = (None, Some(site.link.clone()));
         }

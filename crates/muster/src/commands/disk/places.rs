@@ -67,12 +67,12 @@ impl DiskPurpose {
 /// every directory that was passed to `--state-dir`.
 pub fn find() -> Result<Vec<DiskPlace>, CommandError> {
     let (state_dir, mut places) = (dirs::state()?, Places::default());
+    // `state-dirs` has a symbolic link to each custom directory that a daemon has used.
     let custom_dirs = Vec::from_iter(
         entries(&state_dir.join("state-dirs")).filter_map(|link| link.canonicalize().ok()),
     );
-    // `state-dirs` has a symbolic link to each custom directory that a daemon has used. If a link
-    // points to this user's directory inside, say, `/scratch`, then `/scratch` was used as a
-    // scratch directory and must be searched too.
+    // Muster creates one subdirectory per user in a scratch directory. If a custom directory is
+    // such a subdirectory, its parent was used as a scratch directory and must be searched too.
     let is_scratch = |dir: &&PathBuf| {
         dir.parent()
             .is_some_and(|base| dirs::user_subdirectory(base) == **dir)
