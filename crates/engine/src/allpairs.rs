@@ -34,7 +34,7 @@ use sets::Sets;
 pub struct AllPairsOptions {
     /// The files that list the members of both sets.
     pub sets: [PathBuf; 2],
-    /// The program that compares two files, or `BITWISE`.
+    /// The program that compares two files, or `BITWISE` for the built-in comparison.
     pub function: String,
     /// Extra arguments for the program, in shell syntax.
     pub extra_args: String,
@@ -114,16 +114,16 @@ pub fn run(options: &AllPairsOptions, reporter: &dyn Reporter) -> Result<ExitCod
         // Skip the pair (b, a) wherever (a, b) is compared.
         pairs.take_mirrored(&sets.indices_in_other_set());
     }
-    // `open` counts the pairs that still need comparing, and `take` removes one of them.
+    // `open` counts the pairs that still need comparing, and `take` marks a pair as done.
     let total = pairs.open();
     for (column, row, _) in sets.results(&previous_results) {
         pairs.take(column, row);
     }
     if pairs.open() < total {
-        let previous_results = total - pairs.open();
+        let done_count = total - pairs.open();
         let file = lines_path.as_deref().unwrap_or(Path::new("")).display();
         reporter.message(&format!(
-            "resuming: {previous_results} of {total} pairs are already in {file}; delete that file to compare \
+            "resuming: {done_count} of {total} pairs are already in {file}; delete that file to compare \
              them again"
         ));
     }
@@ -262,7 +262,8 @@ impl AllPairsRun<'_> {
     }
 
     /// Returns the width and height of the next block. A local block should take a quarter of a
-    /// second. A block on a worker should take a minute, and at least one second.
+    /// second. A block on a worker should take a minute. If there are few pairs, blocks are made
+    /// smaller, but a block on a worker still takes at least one second.
     fn block_size(&self) -> (usize, usize) {
         let (target_seconds, min_seconds) = if self.options.place.is_local() {
             (0.25, 0.0)
@@ -315,9 +316,8 @@ impl AllPairsRun<'_> {
             }
             inputs.push(JobFile::bytes(list.into_bytes(), ["A.list", "B.list"][set]));
         }
-        let renumber = |set: usize, member: usize| {
-            used_members[set].partition_point(|used_members| *used_members < member)
-        };
+        let renumber =
+            |set: usize, member: usize| used_members[set].partition_point(|used| *used < member);
         let renumber_row = |(row, columns): &(usize, Range<usize>)| {
             let start = renumber(0, columns.start);
             (renumber(1, *row), start..start + columns.len())

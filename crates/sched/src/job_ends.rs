@@ -2,10 +2,10 @@
 //! interrupted. A master needs the cause to recognise a task that is too long or too large for any
 //! batch job (guarantee S2).
 //!
-//! A worker announces its job's time limit in advance, so the cause is obvious if the worker leaves
-//! at that time. Otherwise the cause comes from the worker's pool, which is the component that
-//! submitted the batch job. The pool asks the batch system, and reports the cause seconds or
-//! minutes later.
+//! A worker reports its job's time limit in advance. If it leaves at that time, the end was
+//! *foreseen* and the cause is obvious. Otherwise the cause comes from the worker's pool, which is
+//! the component that submitted the batch job. The pool asks the batch system, and reports the
+//! cause seconds or minutes later.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -65,8 +65,8 @@ impl JobEnds {
             .awaiting_cause
             .iter()
             .position(|departed| departed.name == name);
-        let since = departed_index.and_then(|index| self.awaiting_cause.remove(index));
-        let since = since.map_or(now, |departed| departed.connected_at);
+        let departed = departed_index.and_then(|index| self.awaiting_cause.remove(index));
+        let since = departed.map_or(now, |departed| departed.connected_at);
         self.connected_workers
             .entry(child)
             .or_insert((since, shape.memory_bytes));
@@ -140,8 +140,8 @@ impl JobEnds {
         std::mem::take(&mut self.ready_reports)
     }
 
-    /// Queues a `JobEnded` frame for each master. `cause_from_pool` is `None` if the worker reached its
-    /// announced time limit.
+    /// Queues a `JobEnded` frame for each master. `cause_from_pool` is `None` if the worker left at
+    /// the time limit that it had reported.
     fn queue_reports(&mut self, departed: &DepartedWorker, cause_from_pool: Option<JobEndCause>) {
         let cause = cause_from_pool.unwrap_or(JobEndCause::TimeLimit);
         let pool = pool_of_worker(&departed.name);
@@ -160,6 +160,7 @@ impl JobEnds {
             by_master.entry(*master).or_default().push(*attempt);
         }
         for (master, attempts) in by_master {
+            // `cut` splits the list into frames. With a size of 0 per entry, it splits by count.
             self.ready_reports
                 .extend(cut(attempts, |_| 0).into_iter().map(|attempts| JobEnded {
                     master,
@@ -185,7 +186,7 @@ fn worker_at(link: LinkId, children: &ChildRegistry) -> Option<(ChildId, &str)> 
     (peer.role == Role::Worker).then_some((child, &*peer.name))
 }
 
-/// A worker that leaves this close to its announced end is assumed to have reached its time limit.
+/// A worker that leaves this close to its reported time limit is assumed to have reached it.
 /// The slack allows for clock drift.
 const END_SLACK: Span = Span::secs(2);
 /// The maximum length of `awaiting_cause`. Enough for all workers of a large job.

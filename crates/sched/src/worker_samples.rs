@@ -58,6 +58,7 @@ impl WorkerSamples {
             features: features.cloned().collect(),
             ..WorkerLimits::default()
         };
+        // Each encoded name has 3 bytes of overhead.
         if limits
             .features
             .iter()
@@ -89,7 +90,6 @@ impl WorkerSamples {
     }
 }
 
-/// The maximum encoded size of one worker's feature names, counting 3 bytes of overhead per name. A
-/// worker that exceeds it is not sampled, because all samples must fit into one frame, which also
-/// lists the waiting tasks.
+/// The maximum encoded size of one worker's feature names. A worker that exceeds it is not
+/// sampled, because all samples are sent to the pool in one frame.
 const FEATURES_BYTES_MAX: usize = 4 << 10;

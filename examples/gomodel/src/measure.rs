@@ -1,4 +1,6 @@
-//! Measures how far a protein conformation is from its native (folded) structure.
+//! Measures how far a protein conformation is from its native (folded) structure. The protein is a
+//! chain of beads, one per amino acid. A native contact is a pair of beads that are close together
+//! in the native structure.
 
 use crate::field::Contact;
 use crate::vector::{Vec3, add, norm, scale, sub};
@@ -6,7 +8,8 @@ use crate::vector::{Vec3, add, norm, scale, sub};
 /// Returns the fraction of native contacts that are formed, from 0 to 1. Returns 1 if the protein
 /// has no native contacts.
 ///
-/// A contact is formed while its beads are within 1.2 times their native distance, as in Clementi et al. (2000).
+/// A contact is formed while its beads are within 1.2 times their native distance, as in Clementi
+/// et al. (2000).
 pub fn contacts_formed(contacts: &[Contact], beads: &[Vec3]) -> f64 {
     if contacts.is_empty() {
         return 1.0;
@@ -55,8 +58,8 @@ fn centred(beads: &[Vec3]) -> Vec<Vec3> {
 /// Finds the largest eigenvalue of a matrix that has no eigenvalue below `-bound`.
 ///
 /// Shifting by the bound makes all eigenvalues non-negative, so the largest dominates the matrix's
-/// powers. After sixty squarings, any column is the eigenvector, however close the next eigenvalue
-/// is.
+/// powers. After sixty squarings, every row is a multiple of that eigenvalue's eigenvector, even
+/// if the next eigenvalue is very close.
 fn largest_eigenvalue(matrix: Matrix4, bound: f64) -> f64 {
     let mut power = matrix;
     for (i, row) in power.iter_mut().enumerate() {

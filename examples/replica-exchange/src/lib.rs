@@ -1,4 +1,5 @@
-//! The ensemble behind `muster demo`: replica exchange of ubiquitin.
+//! The ensemble behind `muster demo`: replica exchange of the protein ubiquitin. Several copies
+//! (replicas) of the protein are simulated at different temperatures, and periodically swap them.
 //!
 //! This crate shows how an application drives Muster with [`muster_frontend::Client`]. Each round
 //! submits one task per temperature, waits for the outcomes, and exchanges replicas. A replica's

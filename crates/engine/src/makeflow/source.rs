@@ -31,7 +31,8 @@ pub struct Language {
 }
 
 /// Reads a workflow, detecting the language from its first character unless `language` forces JX.
-/// `log` is consulted so that JX formats decimal numbers as it did in earlier runs.
+/// The workflow's `log` says how earlier runs formatted decimal numbers. JX must keep that format,
+/// because file names may contain these numbers.
 pub fn read_workflow(
     file: &Path,
     language: &Language,

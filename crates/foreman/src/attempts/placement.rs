@@ -1,5 +1,6 @@
-//! Assigns ready leases to children, and tells parents which attempts have started. A master needs
-//! start reports for *paced* tasks, which were submitted with a minimum interval between starts.
+//! Assigns the site's ready tasks to children, and tells parents which attempts have started. A
+//! master needs start reports, for example, for *paced* tasks, which were submitted with a minimum
+//! interval between starts.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -191,8 +192,8 @@ pub(crate) fn note_start(
     if progress.is_some_and(|progress| progress.reports_start)
         || task.is_some_and(|task| task.template.policy.fast_abort_percent.is_some())
     {
-        // The parent needs the start time to measure the link's speed, or to detect a straggler and
-        // run it at another site.
+        // The parent needs the start time to measure how long the inputs took to transfer, or to
+        // detect an unusually slow attempt and run it at another site.
         links.report_started(attempt);
     } else {
         report_paced_start(&leases.by_task, links, attempt.key);

@@ -67,8 +67,8 @@ impl SiteWrites {
     ) -> Option<u64> {
         let peer = links.parents.peer_at(parent)?;
         let (parent_number, person) = (frame.ask, frame.person.as_deref());
-        // Take a master's project from its certificate name, because the spool may not know a
-        // master that has not sent a task yet.
+        // If the parent is a master, the name in its certificate is the project. The spool (the
+        // foreman's durable state) may not know a master that has not sent a task yet.
         let project = match project_of(spool, frame.master) {
             Some(project) if peer.role != muster_proto::Role::Master => project,
             Some(_) | None => &peer.name,
@@ -76,7 +76,7 @@ impl SiteWrites {
         let is_local = links
             .site
             .as_ref()
-            .is_none_or(|local_number| *local_number == frame.place.site);
+            .is_none_or(|own_site| *own_site == frame.place.site);
         let child = links
             .children
             .link_to_site(&frame.place.site)
@@ -123,7 +123,8 @@ impl SiteWrites {
     }
 
     /// Starts a new request. If the parent has the file, fetches the file first. Otherwise
-    /// dispatches the request at once, with the cached copy if there is one.
+    /// dispatches the request at once, with the cached copy if there is one. A request without a
+    /// `write` has no file, and only checks the permissions or the storage.
     pub fn begin(&mut self, cache: &mut Cache, number: u64, out: &mut Vec<Effect>) {
         let Some(pending) = self.pending.get_mut(&number) else {
             return;

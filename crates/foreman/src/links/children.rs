@@ -70,6 +70,7 @@ impl Foreman {
     /// Records a peer's report on its pools of batch jobs or ssh hosts.
     pub(crate) fn accept_pools(&mut self, link: LinkId, frame: Pools) {
         self.note_activity(|table| table.set_paused(link, &frame));
+        // A report that is not from a child comes from the code that submits this site's own jobs.
         if self.links.children.child_at(link).is_none() {
             self.job_ends.apply_pool_report(&frame);
         }
@@ -104,6 +105,7 @@ impl Foreman {
                     placement::note_start(now, leases, links, attempt);
                 }
             } else if leases.is_forwarded(attempt, child) {
+                // This child foreman got the task in advance, before its predecessors had finished.
                 links.children.mark_held(child, attempt.key);
             } else if self.awaited_inventories.is_some()
                 && is_unknown(leases, journal.spool(), attempt)

@@ -1,14 +1,14 @@
 //! Isolates suspects: tasks whose workers have died several times.
 //!
 //! For example, a task that exhausts its host's memory would kill one worker after another, along
-//! with their other tasks. Suspects therefore run one at a time. A suspect that still kills workers
-//! fails, and the tasks that merely shared its workers succeed.
+//! with their other tasks. All of these tasks become suspects, so suspects run one at a time to
+//! tell them apart. A suspect that still kills workers fails, and the others succeed.
 //!
 //! Workers may also die for unrelated reasons, so a task is a suspect only if it was present at
 //! most of the recent deaths. Two cases do not count as a death: the worker reconnects with the
 //! task, or the worker was told to exit and returned its tasks.
 //!
-//! The last task of a workload is present at every death, even if it is harmless. A suspect
+//! If only one task is left, it is present at every death, even if it is harmless. A suspect
 //! therefore fails only if another task has succeeded since it became a suspect, which shows that
 //! workers can survive. If workers were already dying before the suspect first ran, more deaths are
 //! needed to fail it (see `is_to_blame`).
@@ -42,12 +42,12 @@ pub(crate) struct Suspects {
 pub(crate) struct WorkerDeaths {
     count: u8,
     /// The total number of worker deaths before the first one that involved this task.
-    before: u32,
+    total_before: u32,
     /// The total number of worker deaths when the task became a suspect.
-    suspected_at: u32,
+    total_when_suspected: u32,
     /// The deaths that count as evidence against the task. A death counts if the task was the only
     /// running suspect, and some other task had succeeded since the task became a suspect.
-    alone: u8,
+    incriminating: u8,
 }
 
 impl WorkerDeaths {
@@ -55,20 +55,21 @@ impl WorkerDeaths {
     /// threshold grows with the logarithm of the earlier, unrelated deaths: it is 2 after none, and
     /// 5 after seven.
     pub fn is_to_blame(self) -> bool {
-        u32::from(self.alone) >= ISOLATED_DEATHS_MIN + self.before.saturating_add(1).ilog2()
+        u32::from(self.incriminating)
+            >= ISOLATED_DEATHS_MIN + self.total_before.saturating_add(1).ilog2()
     }
 
     /// Notes that a worker that was presumed dead has reconnected with the task.
     pub fn note_return(&mut self) {
         self.count = self.count.saturating_sub(1);
-        self.alone = self.alone.saturating_sub(1);
+        self.incriminating = self.incriminating.saturating_sub(1);
     }
 
     /// Returns whether the task is a suspect. It must have been present at `SUSPECT_DEATHS_MIN` or
     /// more deaths, and at three quarters of all deaths, counting from its first. For example, 3 of
     /// the last 4 deaths make it a suspect, but 3 of the last 5 do not.
     fn is_suspect(self, total_deaths: u32) -> bool {
-        let recent_deaths = total_deaths.saturating_sub(self.before);
+        let recent_deaths = total_deaths.saturating_sub(self.total_before);
         self.count >= SUSPECT_DEATHS_MIN && u32::from(self.count) * 4 >= recent_deaths * 3
     }
 }
@@ -90,14 +91,14 @@ impl Suspects {
             let is_isolated = current == Some(task);
             let deaths = &mut live.worker_deaths;
             if deaths.count == 0 {
-                deaths.before = deaths_before;
+                deaths.total_before = deaths_before;
             }
             deaths.count = deaths.count.saturating_add(1);
             if deaths.count == SUSPECT_DEATHS_MIN {
-                deaths.suspected_at = self.total_deaths;
+                deaths.total_when_suspected = self.total_deaths;
             }
-            if is_isolated && self.deaths_at_last_success >= deaths.suspected_at {
-                deaths.alone = deaths.alone.saturating_add(1);
+            if is_isolated && self.deaths_at_last_success >= deaths.total_when_suspected {
+                deaths.incriminating = deaths.incriminating.saturating_add(1);
             } else if is_isolated && !self.waiting.is_empty() {
                 // Let another suspect run first, to find out whether any task can succeed.
                 (self.current, self.is_next_due) = (None, true);
@@ -134,7 +135,8 @@ impl Suspects {
         must_wait
     }
 
-    /// Returns whether it is the next suspect's turn, usually because the previous suspect has ended.
+    /// Returns whether it is the next suspect's turn, usually because the previous suspect has
+    /// ended.
     pub(super) fn take_turn(&mut self, state: &DurableState) -> bool {
         let finished_suspect = self.current.take_if(|task| !state.open.contains_key(task));
         std::mem::take(&mut self.is_next_due) || finished_suspect.is_some()

@@ -34,7 +34,8 @@ use crate::users::submit_table::SubmitPart;
 pub enum MasterEvent {
     /// The master started.
     Opened(Opened),
-    /// The identifiers that the master chose at a start.
+    /// Follows `Opened`. Gives this start (incarnation) a random id, and says where its task and
+    /// template numbers begin.
     NewIncarnation(NewIncarnation),
     /// The master raised its epoch, to outrank another master that was started from a copy of its
     /// state.
@@ -45,7 +46,7 @@ pub enum MasterEvent {
     SessionsEnded(Vec<u64>),
     /// A user's tasks were accepted.
     Submitted(Submitted),
-    /// Tasks have finished with these outcomes.
+    /// Tasks are accounted for: they have finished with these outcomes.
     Accounted(Vec<Outcome>),
     /// The outcomes of these tasks were delivered to the user.
     Delivered(Vec<TaskId>),
@@ -65,8 +66,8 @@ pub enum MasterEvent {
     /// A task saved these files, or received them from other tasks. Only earlier releases write
     /// this event.
     Continued(TaskId, Vec<InputFile>),
-    /// The listed tasks have no unmet dependencies. Only earlier releases fill in the received
-    /// inputs.
+    /// The listed tasks have no unmet dependencies. Earlier releases also list the inputs that each
+    /// task received from other tasks. This release writes `Received` instead.
     Ready(Vec<(TaskId, Vec<InputFile>)>),
     /// A task receives these outputs of other tasks as inputs.
     Received(TaskId, Vec<MadeInput>),
@@ -93,7 +94,8 @@ pub enum MasterEvent {
     /// Names the site to which this file's `DataRead` path belongs. Needed if foremen are nested,
     /// and the file was read by a site below the foreman that holds it.
     DataSite(Digest, String),
-    /// The named guest submitter is about to submit the tasks in this inclusive range.
+    /// The named user, who is not the project's owner, is about to submit the tasks in this
+    /// inclusive range.
     SubmittedBy(TaskId, TaskId, String),
     /// The complete list of drained hosts, which receive no tasks.
     Drained(Vec<DrainWindow>),
@@ -134,7 +136,7 @@ pub struct Opened {
 pub struct Submitted {
     /// Identifies the client session that submitted the tasks.
     pub session: u64,
-    /// The sequence number of the submit in its session.
+    /// The sequence number of this batch in its session.
     pub sequence: u64,
     /// The template of all the tasks.
     pub template: TemplateId,
@@ -144,7 +146,7 @@ pub struct Submitted {
     pub first: TaskId,
     /// The task bodies, in the order of their numbers.
     pub tasks: Vec<TaskBody>,
-    /// This batch's contribution to the metadata of its submit.
+    /// One command may submit several batches. This is the batch's part of the command's metadata.
     pub part: Option<SubmitPart>,
     /// The idempotency key of each task. Empty if the tasks have no keys.
     pub keys: Vec<WorkKey>,
@@ -287,8 +289,9 @@ impl Record for MasterEvent {
             MasterEvent::Ready(tasks) => digests(tasks.iter().flat_map(|(_, inputs)| inputs)),
             MasterEvent::Received(_, made) => digests(made.iter().flat_map(MadeInput::all_files)),
             MasterEvent::Checkpointed(_, checkpoint) => digests(checkpoint.all_files()),
-            // `Restored` need not list its files. It only occurs in a snapshot, and a copy of a
-            // snapshot always includes all of the master's files.
+            // The listed files are synced, and sent to a standby, before the record. `Restored`
+            // lists none, because it only occurs in a snapshot, which is always copied together
+            // with all of the master's files.
             MasterEvent::Restored(_)
             | MasterEvent::Opened(_)
             | MasterEvent::NewIncarnation(_)

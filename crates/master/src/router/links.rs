@@ -50,6 +50,7 @@ impl Master {
         let Master { files, views, .. } = self;
         let (state, leases) = (self.journal.state(), &mut self.attempts.leases);
         let awaited_outputs = &mut self.chains.awaited_outputs;
+        // Ask again later for the lost files that this site was rereading from its storage.
         for digest in files.data_requests.disconnect(link, out) {
             awaited_outputs.start_timeout(now + READ_AGAIN_AFTER, digest);
         }
@@ -140,6 +141,7 @@ impl Master {
         let Some(child) = attempts.leases.children.child_at(link) else {
             return;
         };
+        // A foreman also lists the attempts that its site lost while it was disconnected.
         for (attempt, loss) in &inventory.lost {
             attempts
                 .leases

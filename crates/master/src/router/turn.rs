@@ -102,7 +102,7 @@ impl Master {
         self.schedule_heartbeat(now);
     }
 
-    /// Applies the oldest update request to its next batch of tasks.
+    /// Applies the oldest request to update task options to its next batch of tasks.
     fn update_next_batch(&mut self, out: &mut Vec<Effect>) {
         if !self.users.updates.is_empty() {
             self.users
@@ -123,6 +123,7 @@ impl Master {
         queues.refit_second_tries(journal.state(), leases);
     }
 
+    /// Gives slots to the tasks that were leased ahead and whose predecessors have now succeeded.
     fn start_successors(&mut self, now: Time, out: &mut Vec<Effect>) {
         if !self.attempts.leases.ahead.has_starting() {
             return;

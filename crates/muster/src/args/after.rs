@@ -73,7 +73,8 @@ impl AfterArgs {
         })
     }
 
-    /// Resolves all dependency options to task IDs. `master_name` is the master's project name or address.
+    /// Resolves all dependency options to task IDs. `master_name` is the master's project name or
+    /// address.
     ///
     /// # Errors
     /// Fails if a selection is invalid or names tasks that do not exist.

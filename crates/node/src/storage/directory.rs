@@ -1,8 +1,9 @@
 //! Site storage backed by a directory. Reads follow symbolic links that stay inside the directory;
 //! writes follow no symbolic links.
 //!
-//! Each written file gets a mark, an extended attribute that records who wrote it. The mark
-//! includes a stamp, a fingerprint of the file's metadata, so that any later change invalidates it.
+//! Each written file gets a mark, an extended attribute that records who wrote the file. The mark
+//! includes the file's stamp (its inode, size and modification time), so that a later change to the
+//! file invalidates the mark.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -144,8 +145,8 @@ impl Backend for Directory {
         while io::copy(&mut (&source).take(COPY_CHUNK_BYTES), &mut &draft.file)? > 0 {
             check_abort(abort)?;
         }
-        // Flush first, because a file server sets the modification time only once it has all
-        // writes.
+        // Flush before taking the stamp. On a network file system, the modification time is final
+        // only once the server has received all writes.
         publish::flush(&draft.file, Durability::Unsynced)?;
         let mark = StampedMark::encode(&stamp_of(&draft.file.metadata()?), new.mark)?;
         // Ignore errors: if the file system has no extended attributes, the caller stores the mark

@@ -247,7 +247,7 @@ fn submit(submission: &JobSubmission<'_>, extra_args: &[&str]) -> CommandLine {
         .extend(submission.definition.options.iter().cloned());
     line.words
         .extend(extra_args.iter().map(|arg| (*arg).to_owned()));
-    // The last `-N` wins, so this overrides the user's options.
+    // The last `-N` wins, so this overrides any job name in the user's options.
     line.words.extend([
         "-N".to_owned(),
         submission.files.name.clone(),
@@ -259,8 +259,8 @@ fn submit(submission: &JobSubmission<'_>, extra_args: &[&str]) -> CommandLine {
 /// Returns `-l` values for the resources that the user's options do not specify.
 fn size_resources(submission: &JobSubmission<'_>) -> Vec<String> {
     let (definition, requested) = (submission.definition, &submission.job.shape);
-    // State the node size explicitly, because a chunk without a size may get one core and 256 MB,
-    // even on an exclusive node.
+    // State the node size explicitly, because a chunk (a per-node request) without a size may get
+    // one core and 256 MB, even on an exclusive node.
     let node = definition.node_size.unwrap_or_default();
     let node_memory = if definition.no_memory {
         0
@@ -315,7 +315,7 @@ fn job_id(line: &str) -> Option<JobId> {
 
 /// Returns the command that lists the user's jobs. Only `qstat -f` prints full names, but it cannot
 /// filter by user, so `qselect` picks the jobs. Exit statuses 35 and 153 are ignored: they mean
-/// that a job ended in between, and the other jobs are still printed.
+/// that a job ended between the two commands, and the other jobs are still printed.
 fn list(definition: &Definition) -> CommandLine {
     let server = definition
         .option_values(&["-q"])

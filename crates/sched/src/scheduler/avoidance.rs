@@ -1,8 +1,8 @@
 //! Limits how long a task avoids a child (worker or foreman).
 //!
 //! A task that was lost or failed on a child prefers a different child. A foreman is avoided only
-//! briefly, because its site has other workers. Otherwise the task could keep waiting while that
-//! site has free slots (a violation of guarantee S1).
+//! briefly, because its site has other workers. Without this limit, the task could keep waiting
+//! while that site has free slots (a violation of guarantee S1).
 
 use muster_proto::machine::Deadline;
 use muster_proto::outcome::Loss;

@@ -1,8 +1,8 @@
 //! Maps the workers that joined and left one site in a real run to simulated workers.
 //!
-//! Simulated workers never leave, so that the scenario can still finish if the user edits it. If
-//! one real worker leaves and another joins later, both are therefore represented by the same
-//! simulated worker.
+//! Simulated workers never leave, so that the scenario still finishes if the user's edits make it
+//! take longer. To avoid overstating the site's size, a real worker that leaves and another that
+//! joins later are represented by the same simulated worker.
 
 use std::collections::BTreeMap;
 

@@ -116,6 +116,6 @@ impl Controller for AdaptiveController {
     }
 }
 
-/// The minimum round-trip time at which a peer counts as distant.
+/// A peer counts as distant while even its shortest round trip takes at least this long.
 pub(super) const LONG_RTT_MIN: Duration =
     Duration::from_micros(muster_proto::limits::DISTANT_RTT_MIN.0);

@@ -1,3 +1,5 @@
+//! Tests how a round reads its tasks' outcomes. An `Answer` is the JSON that the program prints.
+
 use std::sync::Arc;
 
 use muster_proto::outcome::{CapturedStream, Failure, ResourceUsage};
@@ -28,6 +30,7 @@ fn successful_outcome_yields_energy_and_state() {
 
 #[test]
 fn failure_messages_contain_no_control_characters() {
+    // The message quotes the last line of stderr, with `?` in place of the escape character.
     let hostile = outcome(Err(Failure::Exit(3)), "", "first\n\u{1b}[2Jno such file\n");
     assert_eq!(
         parse_outcome(&hostile),

@@ -30,14 +30,15 @@ pub(super) struct Plan {
     pub sites: Vec<(Peer, SiteSummary, Vec<TaskId>)>,
     /// The number of tasks that the planner examined.
     examined_count: usize,
-    /// Whether planning stopped at the growth limit, so that another plan must follow.
+    /// Whether the plan added as many tasks as one plan may (see `GROWTH_LIMIT_MIN`), so that
+    /// another plan must follow.
     is_partial: bool,
 }
 
 /// The last plan's estimates for a site, shown in the status.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct SiteSummary {
-    /// How long an average task of the reserve keeps the whole site busy, if that is known.
+    /// The time that the reserve lasts, divided by its number of tasks. `None` if unknown.
     pub time_per_task: Option<Span>,
     /// What keeps the site from getting more tasks: no workers, or no space for inputs.
     pub obstacle: Option<ReserveState>,
@@ -49,7 +50,7 @@ pub(super) struct Planner<'a> {
     pools: &'a PoolTracker,
     sites: Vec<SitePlan<'a>>,
     /// The cached size in bytes of each template (the settings and inputs that tasks share).
-    template_weights: BTreeMap<TemplateId, usize>,
+    template_sizes: BTreeMap<TemplateId, usize>,
 }
 
 /// One site's reserve while it is being planned.
@@ -83,7 +84,7 @@ struct ClassAtSite {
     /// The index into `Planner::sites`.
     site: usize,
     /// The index into `SitePlan::planned_work`: 0 for CPU-only tasks, 1 for GPU tasks.
-    lane: usize,
+    work_index: usize,
     run_time: Span,
     is_measured: bool,
     slots: u64,
@@ -121,7 +122,7 @@ impl<'a> Planner<'a> {
             leases,
             pools,
             sites: sites.collect(),
-            template_weights: BTreeMap::new(),
+            template_sizes: BTreeMap::new(),
         }
     }
 
@@ -225,9 +226,9 @@ impl<'a> Planner<'a> {
             (slots > 0 && site.offer.people.allow_person(needs.submitter.as_deref())).then(|| {
                 ClassAtSite {
                     site: index,
-                    lane: (needs.resources.gpus > 0).into(),
-                    // Cap the run time at the reserve's duration, so that each slot gets one task even
-                    // if the task runs longer.
+                    work_index: (needs.resources.gpus > 0).into(),
+                    // Cap the run time at the reserve's duration, so that each slot gets one task
+                    // even if the task runs longer.
                     run_time: measured.map_or(
                         Span(span.0.div_ceil(RESERVED_PER_SLOT_UNMEASURED)),
                         |time| time.min(span),
@@ -252,12 +253,12 @@ impl<'a> Planner<'a> {
         eligible: &[ClassAtSite],
     ) -> Option<usize> {
         let (template, open_task) = self.state.task_with_template(task)?;
-        let weight = *self
-            .template_weights
+        let template_bytes = *self
+            .template_sizes
             .entry(open_task.template)
             .or_insert_with(|| template.weight());
         if !template.suits_reserve()
-            || weight + open_task.body.weight() > RESERVED_TASK_BYTES_MAX
+            || template_bytes + open_task.body.weight() > RESERVED_TASK_BYTES_MAX
             || self.needs_master(task, open_task)
         {
             return None;
@@ -275,12 +276,13 @@ impl<'a> Planner<'a> {
             let site = &mut self.sites[at_site.site];
 
             let may_keep = Some(at_site.site) == holder
-                && site.planned_work[at_site.lane].0 < site.offer.span.0 * keep_limit_percent / 100;
+                && site.planned_work[at_site.work_index].0
+                    < site.offer.span.0 * keep_limit_percent / 100;
             if (may_keep || !site.is_full(at_site))
                 && !reads_other_site(self.state, open_task, site.foreman)
                 && site.has_space(template, open_task)
             {
-                candidates.push((site.planned_work[at_site.lane], at_site));
+                candidates.push((site.planned_work[at_site.work_index], at_site));
             }
         }
         let least_work = candidates.iter().map(|(work, _)| work.0).min()?;
@@ -295,8 +297,8 @@ impl<'a> Planner<'a> {
                 Some(at_site.site) != holder,
                 site.missing_bytes(task_inputs(open_task)),
                 work.0 > least_work + at_site.run_time.0,
-                // Spread each submitter's tasks, because every site shares its slots among all
-                // submitters.
+                // Next, prefer the site with the least work from this submitter. Every site shares
+                // its slots among all submitters, so it needs tasks from each of them.
                 site.work_by_submitter.get(&template.submitter.as_deref()),
                 *work,
             )
@@ -320,7 +322,7 @@ impl<'a> Planner<'a> {
 
 impl<'a> SitePlan<'a> {
     fn is_full(&self, at_site: &ClassAtSite) -> bool {
-        self.planned_work[at_site.lane] >= self.offer.span
+        self.planned_work[at_site.work_index] >= self.offer.span
             || self.description_bytes >= RESERVE_BYTES_MAX
     }
 
@@ -364,7 +366,7 @@ impl<'a> SitePlan<'a> {
         self.description_bytes +=
             open_task.body.weight() + new_template.map_or(0, Template::weight);
         let time = Span(at_site.run_time.0.div_ceil(at_site.slots).max(1));
-        self.planned_work[at_site.lane] += time;
+        self.planned_work[at_site.work_index] += time;
         *self
             .work_by_submitter
             .entry(template.submitter.as_deref())
@@ -446,7 +448,8 @@ impl PlanTimer {
     /// Returns whether to plan now. Otherwise sets the time of the next plan, if one is needed.
     pub fn take_due(&mut self, now: Time, reserved: usize) -> bool {
         if self.is_requested || self.changes > 0 {
-            let is_urgent = self.is_requested || self.changes * REFILL_PARTS >= reserved as u64;
+            let is_urgent =
+                self.is_requested || self.changes * URGENT_CHANGES_DIVISOR >= reserved as u64;
             let due = (now
                 + if is_urgent {
                     PLAN_DELAY
@@ -473,8 +476,9 @@ const GROWTH_LIMIT_MIN: usize = 512;
 const EXAMINED_MAX: usize = 2 * RESERVED_TASKS_MAX;
 /// The time from a change to the next plan. Changes within this time share one plan.
 const PLAN_DELAY: Span = Span::millis(500);
-/// The time to the next plan if fewer than one in [`REFILL_PARTS`] reserved tasks have changed.
+/// The time to the next plan if that plan is not urgent.
 const PLAN_DELAY_MAX: Span = Span::secs(5 * 60);
-const REFILL_PARTS: u64 = 32;
-/// The pause after a plan, per task examined.
+/// A plan is urgent once the changes reach the number of reserved tasks divided by this.
+const URGENT_CHANGES_DIVISOR: u64 = 32;
+/// The pause after a plan, per task examined: 50 microseconds.
 const PAUSE_PER_TASK: Span = Span(50);

@@ -2,8 +2,8 @@
 //! resume reads it to skip finished tasks.
 //!
 //! Without `--joblog`, no log is written, but a default path is still computed from the directory
-//! and the command. That path identifies the command, and an earlier release may have left a log
-//! there.
+//! and the command. The path serves as a key that identifies repeated runs of the command. It is
+//! also read, because an earlier release may have left a log there.
 
 use std::collections::{BTreeMap, HashMap};
 use std::env;
@@ -241,26 +241,29 @@ fn find_logged_outcomes(log: impl BufRead, ensemble: &Ensemble) -> io::Result<BT
     let mut outcomes: BTreeMap<u64, (usize, bool)> = BTreeMap::new();
     // Accept two spellings of each command, because earlier releases logged the file names used in
     // the sandbox.
-    let command_spellings = |at| {
-        [ensemble.given_command_of(at), ensemble.command_of(at)]
-            .map(|command| quote_command(&command))
+    let command_spellings = |position| {
+        [
+            ensemble.given_command_of(position),
+            ensemble.command_of(position),
+        ]
+        .map(|command| quote_command(&command))
     };
     // Log lines whose task number no longer matches their command. The layout is `command -> logged
     // task number -> (line number, has succeeded)`.
     let mut renumbered: HashMap<String, BTreeMap<u64, (usize, bool)>> = HashMap::new();
     let mut lines = log.split(b'\n').zip(1..).peekable();
-    while let Some((line, at)) = lines.next() {
+    while let Some((line, line_number)) = lines.next() {
         let line = line?;
         let line = String::from_utf8_lossy(line.strip_suffix(b"\r").unwrap_or(&line));
-        let parsed = parse_line(&line, at > 1 && lines.peek().is_none())
-            .map_err(|()| invalid_line_error(at))?;
+        let parsed = parse_line(&line, line_number > 1 && lines.peek().is_none())
+            .map_err(|()| invalid_line_error(line_number))?;
         let Some((number, has_succeeded, command)) = parsed else {
             continue;
         };
-        let is_same = |at: &u64| command_spellings(*at).contains(&command);
-        let outcome = (at, has_succeeded);
+        let is_same = |position: &u64| command_spellings(*position).contains(&command);
+        let outcome = (line_number, has_succeeded);
         match ensemble.position_of(number).filter(is_same) {
-            Some(at) => outcomes.insert(at, outcome),
+            Some(position) => outcomes.insert(position, outcome),
             None => renumbered
                 .entry(command)
                 .or_default()
@@ -276,25 +279,25 @@ fn find_logged_outcomes(log: impl BufRead, ensemble: &Ensemble) -> io::Result<BT
     let mut renumbered: HashMap<String, Vec<(usize, bool)>> =
         renumbered.into_iter().map(sorted).collect();
     let mut unmatched: usize = renumbered.values().map(Vec::len).sum();
-    for at in 0..ensemble.task_count().min(SEARCHED_TASKS_MAX) {
+    for position in 0..ensemble.task_count().min(SEARCHED_TASKS_MAX) {
         if unmatched == 0 {
             break;
         }
-        let known = outcomes.get(&at).copied();
+        let known = outcomes.get(&position).copied();
         // Outcomes are `(line number, has succeeded)`. Use a renumbered line if this task has no
         // outcome yet, or if the line comes later in the log and has the opposite result.
         let changes_outcome = |outcome: &mut (usize, bool)| {
             known.is_none_or(|earlier| outcome.0 > earlier.0 && outcome.1 != earlier.1)
         };
-        let take = |line: &String| renumbered.get_mut(line)?.pop_if(changes_outcome);
-        if let Some(outcome) = command_spellings(at).iter().find_map(take) {
-            outcomes.insert(at, outcome);
+        let take = |command: &String| renumbered.get_mut(command)?.pop_if(changes_outcome);
+        if let Some(outcome) = command_spellings(position).iter().find_map(take) {
+            outcomes.insert(position, outcome);
             unmatched -= 1;
         }
     }
     Ok(outcomes
         .into_iter()
-        .map(|(at, outcome)| (at, outcome.1))
+        .map(|(position, outcome)| (position, outcome.1))
         .collect())
 }
 
@@ -302,7 +305,7 @@ fn default_path(command: &[String]) -> io::Result<PathBuf> {
     let directory = env::current_dir()?;
     let mut hasher = blake3::Hasher::new();
     hasher.update(directory.as_os_str().as_encoded_bytes());
-    // Leave out the arguments, because a later run may use different ones.
+    // Leave out the argument lists after `:::`, because a later run may use different lists.
     let command = command.iter().take_while(|word| !word.starts_with(":::"));
     command.for_each(|word| {
         hasher.update(b"\0").update(word.as_bytes());

@@ -3,9 +3,6 @@
 //!
 //! Chains test *leasing ahead*: a master hands a chain's later steps to a site before they are
 //! ready, so that the site can continue without the master (F8 in `docs/reference/guarantees.md`).
-//!
-//! A *template* holds the settings shared by the tasks of one submit. A *steered* random draw is
-//! repeated until it suits the product features on which the test focuses.
 
 use std::sync::Arc;
 
@@ -78,6 +75,8 @@ impl TopologyBuilder {
         submits
     }
 
+    /// Draws a template, the settings that the tasks of one submit share. The draw is *steered*: it
+    /// is repeated until it suits the product features on which the test focuses.
     fn draw_steered_template(
         &self,
         rng: &mut Rng,

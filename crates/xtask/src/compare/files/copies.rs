@@ -1,5 +1,6 @@
 //! The baseline for the file transfer benchmark. It runs the tasks, and copies their files between
-//! directories that stand for the master, the sites and the workers.
+//! directories that stand for the master, the sites and the workers. The directory `work` stands
+//! for the user's directory, where inputs start and outputs end up.
 
 use std::fs;
 use std::num::NonZero;
