@@ -1,5 +1,7 @@
 //! Tests pools, with which a foreman starts workers on demand for waiting tasks. The workers start
 //! locally, through a mock batch system, and on real Slurm and ssh servers.
+//!
+//! The prefix `b1_` refers to guarantee B1 in `docs/reference/guarantees.md`.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -156,6 +158,7 @@ fn b1_pool_submits_no_job_for_a_task_that_cannot_fit() {
             LONG,
         )
         .ended_with(0);
+    // The task's time limit of an hour does not fit into the pool's jobs of ten minutes.
     for query in ["status", "explain 1"] {
         until_true(query, LONG, || {
             let stdout = fixture
@@ -188,6 +191,7 @@ fn a_failed_prolog_is_shown_to_the_person_who_waits() {
 fn a_worker_that_cannot_reach_its_foreman_is_shown_while_its_job_runs() {
     let fixture = Fixture::new();
     let mut site = Site::new(&fixture);
+    // Give the workers a foreman address at which nothing answers.
     let silent = std::net::UdpSocket::bind("127.0.0.1:0").expect("a port");
     let address = silent.local_addr().expect("an address").to_string();
     site.run_pool(&["add", "--address", &address, "local"])

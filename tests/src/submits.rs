@@ -15,6 +15,7 @@ fn resume_adopts_only_unchanged_tasks() {
     let original_args = "--env V=old --input s 'sh s {}' ::: a/in";
     // The columns are the resumed command, new contents for the script `s`, the expected output,
     // and the total number of submitted tasks: 1 if the task is adopted, 2 if it is replaced.
+    // A new `--time-limit` can be applied to a submitted task, but a new `--grace` cannot.
     for (resumed_args, edit, expected, submitted) in [
         (original_args, None, "old a\n", 1),
         (
@@ -161,6 +162,7 @@ fn a_retry_reads_the_files_of_a_dependent_task_again() {
         run("submit --project p --output x sh a").ended_with(0);
         run(&format!("submit --project p {option} sh b")).ended_with(0);
         run("wait --project p all").ended_with(1);
+        // `retry` prints the new numbers of both tasks. They fail until the scripts are fixed.
         assert_eq!(run("retry --project p").ended_with(0).stdout, "3-4\n");
         run("wait --project p last").ended_with(1);
         fixture.write("a", "touch x");
@@ -180,6 +182,7 @@ fn a_retry_does_not_evaluate_a_selection_of_dependencies_again() {
     run("submit --project p sh a").ended_with(0);
     run("submit --project p --after all echo second").ended_with(0);
     run("wait --project p all").ended_with(1);
+    // `--after all` meant task 1. It must not be expanded again to the tasks that exist by now.
     fixture.write("a", "true");
     assert_eq!(run("retry --project p").ended_with(0).stdout, "3-4\n");
     assert_eq!(

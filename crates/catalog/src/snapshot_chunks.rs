@@ -13,6 +13,7 @@ use crate::{CatalogReplica, ReplicaOutput, convert};
 #[derive(Debug)]
 pub(crate) struct IncomingSnapshot {
     from: NodeId,
+    /// The sender's current term. `snapshot.term` is the term of the snapshot's last log entry.
     term: u64,
     total_bytes: u64,
     snapshot: Snapshot,
@@ -70,14 +71,17 @@ impl CatalogReplica {
         let Some(IncomingSnapshot { snapshot, .. }) = self.incoming_snapshot.take() else {
             return;
         };
+        // Verify the snapshot by decoding it into a `Directory`, the catalog's replicated state.
         let Ok(directory) = Directory::from_snapshot(&snapshot.bytes) else {
             return;
         };
-        // Flush pending entries first, because the snapshot alone may nearly fill a journal record.
+        // Write pending log entries to the journal first. They must not share a record with the
+        // snapshot, which alone may nearly reach the size limit of a record.
         self.process_ready(now, out);
         if self.is_halted {
             return;
         }
+        // Keep the directory, so that `process_ready` need not decode the snapshot again.
         self.received_directory = Some(directory);
         // If the snapshot is outdated, the library acknowledges it without installing it.
         let _ = self.raft_node.step(convert::snapshot_message_to_raft(

@@ -217,7 +217,8 @@ impl ActivityTable {
     /// worker's task list includes only the tasks of `master`.
     ///
     /// Also returns the links of the foremen that can list further workers. On the first page, each
-    /// link comes with the tasks that `master` has leased to that foreman.
+    /// link comes with the tasks that `master` has leased to that foreman. The caller reports them
+    /// as unreachable if the foreman does not reply.
     pub fn workers(
         &self,
         now: Time,
@@ -372,8 +373,8 @@ fn add_estimate(site: &mut SiteActivity, child: &ChildActivity, sched: &Schedule
         let cores_milli = u64::from(sched.slot_count(child.child)) * 1_000;
         site.cores_milli = site.cores_milli.saturating_add(cores_milli);
     }
-    // A child that has just connected has no report yet either. It has no leases, so it does not
-    // cause the site's numbers to be marked as estimates.
+    // Mark the site as estimated only if the child has leases. Otherwise every new child would set
+    // the mark until its first report arrives.
     site.is_estimate |= sched.lease_count(child.child) > 0;
     add_worker(site, &child.estimate(sched));
 }

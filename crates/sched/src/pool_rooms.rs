@@ -55,7 +55,7 @@ impl PoolCapacities {
             .collect()
     }
 
-    /// Returns whether the pools behind a link have spare capacity and report no obstacle.
+    /// Returns whether the pools behind a link have spare capacity and have sent no note.
     pub fn is_ready(&self, link: LinkId) -> bool {
         self.has_spare_capacity(link) && !self.notes.contains_key(&link)
     }
@@ -104,6 +104,7 @@ mod tests {
 
     use super::*;
 
+    /// Tests guarantee B1 in `docs/reference/guarantees.md`.
     #[test]
     fn b1_a_refusal_is_reported_only_if_no_other_pool_has_room() {
         let mut capacities = PoolCapacities::default();

@@ -2,8 +2,9 @@
 //! requested.
 //!
 //! A process that receives tasks or results will request their files a moment later. The sender
-//! starts sending them at once, on one stream of the bulk connection, which saves a round trip. The
-//! receiver keeps pushed files in memory, and stores only those that its state machine requests.
+//! saves a round trip by sending them at once, on one stream of the file transfer (*bulk*)
+//! connection. The receiver keeps pushed files in memory, and writes a file to disk only when its
+//! state machine requests the file.
 //!
 //! Pushes are numbered in sequence. If the receiver requests a file that was sent as push 7, the
 //! sender answers "see push 7" instead of sending the file twice. The receiver waits for push 7. If
@@ -121,6 +122,8 @@ impl Pushes {
             }
             let files = store.open_files(digests.clone(), u64::MAX).await;
             let mut files = files.unwrap_or_default().into_iter();
+            // A push is a digest, a length and the contents. A file that cannot be sent gets the
+            // length `ABSENT`, so that the receiver's count of pushes stays in step.
             let mut bytes = Vec::new();
             for digest in digests {
                 bytes.extend(digest.0);
@@ -207,7 +210,7 @@ impl Pushes {
 }
 
 impl Outgoing {
-    /// Records that a file is transferred on this connection. Returns its previous push number.
+    /// Sets a file's entry in `peer_files` to `number`. Returns its previous push number.
     fn remember(&mut self, digest: Digest, number: Option<u64>) -> Option<u64> {
         let previous = self.peer_files.insert(digest, number);
         if previous.is_none() {

@@ -1,7 +1,9 @@
 //! Stores the cells of a wavefront computation, and runs the user's program to compute a cell from
-//! its left, lower and diagonal neighbours.
+//! its left, lower and diagonal neighbours. The user supplies row 0 and column 0, the *borders*.
 //!
-//! Throughout this file, `size` is `[width, height]` without the borders, and `start` is `[x, y]`.
+//! Throughout this file, `size` is `[width, height]` without the borders. `start` holds the user's
+//! coordinates for cell (1, 1). For example, with `[10, 20]`, cell (2, 1) appears as `11 20` in
+//! input and result lines.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,12 +16,10 @@ use muster_workflow::wavefront::WavefrontBlock;
 use crate::jobs::ChildProcesses;
 use crate::matrix::Matrix;
 
-/// The cell values. Row 0 and column 0 are the borders, which the user supplies.
+/// The cell values, including the borders.
 #[derive(Debug)]
 pub struct WavefrontTable {
     size: [usize; 2],
-    /// The user's coordinates for the table's cell (1, 1). For example, with `[10, 20]`, cell (2,
-    /// 1) appears as `11 20` in input and result lines.
     start: [usize; 2],
     pub values: Values,
 }
@@ -29,7 +29,7 @@ pub struct WavefrontTable {
 pub enum Values {
     /// In memory, in row-major order.
     Memory(Vec<Option<Box<[u8]>>>),
-    /// In one file per cell, named `R.X.Y`.
+    /// In one file per cell, such as `R.2.1` for cell (2, 1).
     Files,
 }
 
@@ -206,7 +206,8 @@ impl CellFunction {
         }
     }
 
-    /// Computes a cell's file from its neighbours' files.
+    /// Computes a cell's file from its neighbours' files. Returns the same pair as `compute`, but
+    /// the line is always empty.
     pub fn compute_file(
         &self,
         x: usize,

@@ -1,6 +1,10 @@
 //! Keeps a site working when the foreman's disk is full, as long as each task's own files fit
 //! (guarantee X11).
 //!
+//! The disk holds the inputs of *leases*, the tasks that parents have assigned to the site. It also
+//! holds results on their way from children to parents. A lease *pins* its inputs, which protects
+//! them from eviction.
+//!
 //! The foreman frees space in steps, each more costly than the one before:
 //!
 //! 1. When a fetch finds the disk full, unused files and the inputs of finished tasks are evicted.
@@ -50,7 +54,7 @@ impl DiskPressure {
         self.has_waiting_results || !self.waiting_inputs.is_empty()
     }
 
-    /// Returns whether any result is waiting for disk space.
+    /// Returns whether the full disk has refused a result, which now waits for space.
     pub fn has_refused_results(&self) -> bool {
         self.has_waiting_results
     }
@@ -150,8 +154,8 @@ impl DiskPressure {
     }
 }
 
-/// Requeues a task that did not fit on its child's disk, or gives it back to the parent if no other
-/// child may take it.
+/// Handles a full disk at a child, rather than at the foreman. Requeues the task, which needs
+/// `bytes` of space, or gives it back to the parent if no other child may take it.
 pub(crate) fn try_larger_disk(
     leases: &mut SiteLeases,
     cache: &mut Cache,
@@ -161,6 +165,7 @@ pub(crate) fn try_larger_disk(
     bytes: u64,
 ) {
     leases.counts.add_loss(Loss::DiskFull);
+    // If a second copy of the attempt is running on another child, that copy takes over.
     if leases.promote_speculative_run(key) {
         return;
     }
@@ -223,11 +228,14 @@ fn free_space_for_result(leases: &mut SiteLeases, cache: &mut Cache, links: &mut
         }
         links.report(attempt.key, attempt.attempt_no, AttemptEnd::TooLarge(bytes));
     }
+    // Postpone all downloads of results but one, and unpin the files of the postponed results.
     for digest in leases.arrivals.defer() {
         cache.unpin(digest);
     }
     leases_ahead::return_all_waiting(leases, cache, links);
-    for key in leases_with_parent(&leases.by_task, &links.parents, |lease| lease.pins_inputs) {
+    for key in
+        leases_of_connected_parents(&leases.by_task, &links.parents, |lease| lease.pins_inputs)
+    {
         if matches!(
             leases.by_task[&key].stage,
             LeaseStage::Staging { .. } | LeaseStage::Ready
@@ -258,12 +266,12 @@ pub(crate) fn end_stall(
     let worker_has_inputs = |lease: &Lease| {
         lease.unsaved_time(now) > STAGING_TIME + Span::secs(bytes_of(lease) / STAGING_BYTES_PER_S)
     };
-    for key in leases_with_parent(&leases.by_task, &links.parents, worker_has_inputs) {
+    for key in leases_of_connected_parents(&leases.by_task, &links.parents, worker_has_inputs) {
         leases.unpin_inputs(cache, key);
     }
     let is_waiting =
         |lease: &Lease| matches!(lease.stage, LeaseStage::Parked | LeaseStage::Staging { .. });
-    for key in leases_with_parent(&leases.by_task, &links.parents, is_waiting) {
+    for key in leases_of_connected_parents(&leases.by_task, &links.parents, is_waiting) {
         let bytes = bytes_of(&leases.by_task[&key]);
         if cache.space().is_too_small_for(bytes) {
             leases.counts.add_loss(Loss::DiskFull);
@@ -290,7 +298,7 @@ fn give_up_too_large(
 ///
 /// Leases of a disconnected parent are omitted, because their inputs could not be fetched again and
 /// the site must keep working on its own (guarantee F2).
-fn leases_with_parent(
+fn leases_of_connected_parents(
     by_task: &LeaseMap,
     parents: &ParentLinks,
     predicate: impl Fn(&Lease) -> bool,

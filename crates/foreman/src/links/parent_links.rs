@@ -21,17 +21,17 @@ pub(crate) struct ParentLinks {
     peer_by_link: BTreeMap<LinkId, Peer>,
     /// The link through which each master is reached, while its parent is connected.
     link_by_master: BTreeMap<MasterId, LinkId>,
-    /// Whether a parent may not have the site's current offer.
+    /// Whether a parent's copy of the site's offer may be outdated.
     needs_offer_update: bool,
-    /// Whether a parent may not have the current state of the site's pools, the batch jobs or ssh
-    /// hosts that run its workers.
+    /// Whether a parent's view of the site's pools may be outdated. A pool starts workers as batch
+    /// jobs or over ssh.
     needs_pool_update: bool,
     /// The journal record that must be durable before the latest refusal is sent. Later offers wait
     /// for the same record, so that they arrive after the refusal. If an offer arrived first, the
     /// parent would wait for one more offer before sending similar tasks, and that offer might
     /// never come.
     refusal_gate: Lsn,
-    /// Whether the next batch of reports includes a refusal.
+    /// Whether a refusal waits to be sent with the next batch of reports about ended attempts.
     has_unsent_refusal: bool,
     /// Whether a task was refused since the last call to `withdraw_refusals`.
     has_refusals_to_withdraw: bool,
@@ -135,7 +135,7 @@ impl ParentLinks {
         self.connected.values().flat_map(|parent| &parent.demand)
     }
 
-    /// Returns whether a parent may not have the site's current offer.
+    /// Returns whether a parent's copy of the site's offer may be outdated.
     pub fn needs_update(&self) -> bool {
         self.needs_offer_update
     }

@@ -24,7 +24,8 @@ impl Foreman {
         }
     }
 
-    /// Counts the result of a leased attempt if it is a failure.
+    /// Counts the result of a leased attempt if it is a failure. If that exceeds the limit while
+    /// the master is disconnected, gives back the command's tasks that have not started.
     ///
     /// While the master is connected, a failure is counted only if the task has no retries left.
     /// While the master is disconnected, failed tasks are not retried, so they never use up their

@@ -1,5 +1,6 @@
 //! Golden-file tests that pin the encoding of each kind of foreman journal record. A golden file is
-//! named `KIND-NAME.SCHEMA`, for example `2-spooled.1`.
+//! named `KIND-NAME.SCHEMA`. For example, `2-spooled.1` holds a record of kind 2 (`Spooled`) in
+//! schema version 1.
 
 use std::sync::Arc;
 
@@ -12,8 +13,10 @@ use muster_testkit::samples::ran_with_measurements;
 
 use crate::harness::{MASTER, attempt_no, digest, file, peer, ran};
 
-/// Returns a sample of each record kind, with the name of its golden file. The exhaustive match
-/// makes a new kind fail to compile until it is added here.
+/// Returns a sample of each record kind except `Reserve`, with the name of its golden file.
+///
+/// Each match arm builds the sample of the *next* kind. The match is exhaustive, so a new kind
+/// fails to compile until it is added here.
 fn samples() -> Vec<(&'static str, SpoolEvent)> {
     let next_sample = |event: &SpoolEvent| match event {
         SpoolEvent::Met(..) => Some(spooled()),
@@ -53,6 +56,7 @@ fn samples() -> Vec<(&'static str, SpoolEvent)> {
         .collect()
 }
 
+/// Returns samples of kind 10, which records the tasks that a site may start without its master.
 fn reserve_samples() -> [(&'static str, SpoolEvent); 8] {
     let (task, number) = (TaskId(300), attempt_no(1, 2));
     let added = crate::reserves::batch(&crate::harness::Harness::new(), &[300], &[7]);
@@ -100,6 +104,7 @@ fn spooled() -> SpoolEvent {
     ])
 }
 
+/// The encoding that earlier releases wrote must not change.
 #[test]
 fn released_records_keep_their_bytes_and_invalid_ones_are_refused() {
     let failure = Failure::Exhausted {
@@ -122,8 +127,7 @@ fn released_records_keep_their_bytes_and_invalid_ones_are_refused() {
         "2-spooled.6",
         SpoolEvent::Spooled(vec![SpooledResult { attempt, ran }]),
     ));
-    let measured = ran_with_measurements();
-    let ran = measured;
+    let ran = ran_with_measurements();
     records.push((
         "2-spooled.7",
         SpoolEvent::Spooled(vec![SpooledResult { attempt, ran }]),

@@ -1,7 +1,8 @@
 //! Tests for reserves: tasks that a master hands to a site in advance. While the master is
 //! disconnected, the site runs them and restarts lost runs by itself (guarantee F8).
 //!
-//! `first(n)` is the first attempt at task `n`.
+//! `first(n)` is the first attempt at task `n`. Input files are numbered too:
+//! `add_to_reserve(.., &[2], &[7])` adds task 2 with input file 7.
 
 use std::sync::Arc;
 
@@ -52,6 +53,7 @@ fn inputs_wait_for_an_idle_link_and_a_task_without_its_inputs_does_not_start() {
     harness.assign(master, MASTER, 1, &[first(1)], &[1]);
     add_to_reserve(&mut harness, master, &[2], &[2]);
     add_to_reserve(&mut harness, master, &[3], &[3]);
+    // Only the assigned task's input is fetched at first.
     assert_eq!(harness.fetches, [(master, digest(1))]);
 
     harness.finish_fetch(master, 1, FetchResult::Stored);
@@ -60,6 +62,7 @@ fn inputs_wait_for_an_idle_link_and_a_task_without_its_inputs_does_not_start() {
     harness.disconnect(master);
     harness.finish(worker, first(1), &[]);
 
+    // Task 2 is skipped, because file 2 never arrived.
     assert_eq!(harness.take_summary(worker).assigned, [first(1), first(3)]);
 }
 
@@ -92,6 +95,7 @@ fn a_lost_run_is_restarted_twice_unless_it_has_side_effects() {
         let mut harness = restart(harness);
         let master = harness.connect_parent("m1");
         let lost = inventory(&harness.take_frames(master)).lost;
+        // The site journals only the losses of tasks that it may restart itself.
         assert_eq!(lost.len(), if side_effects { 0 } else { 3 });
     }
 }
@@ -100,7 +104,7 @@ fn a_lost_run_is_restarted_twice_unless_it_has_side_effects() {
 fn an_interrupted_task_continues_from_its_checkpoint_and_the_master_gets_one_result() {
     // The task saves checkpoints after 30 s and 70 s of work. If its third run succeeds, which
     // takes 1 s, the result covers all 71 s. If that run is lost, the result has the last
-    // checkpoint.
+    // checkpoint and the 1 s that every sample result reports.
     for (last_end, checkpoint_s, wall_s) in [
         (AttemptEnd::Ran(ran(Ok(()), &[])), None, 71),
         (AttemptEnd::Lost(Loss::Evicted), Some(70), 1),
@@ -145,6 +149,7 @@ fn unconfirmed_loss_is_restarted_when_the_master_disconnects() {
             harness.advance(Span::secs(10));
             harness.take_frames(worker);
             if is_loss_confirmed {
+                // A `Reserve` frame confirms a loss, and an `Ack` confirms an interruption.
                 harness.receive(master, empty_reserve_frame());
                 harness.receive(
                     master,
@@ -187,6 +192,7 @@ fn a_restarted_foreman_waits_for_its_workers_and_keeps_the_drains() {
     let [drained, idle] = ["w2", "w3"].map(|name| harness.add_worker(name, 1));
     let busy = harness.connect(&peer(Role::Worker, "w1"), Relation::Child);
     harness.receive(busy, offer(1));
+    // w1 still runs task 1. After waiting `SETTLE` for such reports, the foreman starts task 2.
     harness.list_held(busy, &[first(1)]);
     harness.advance(SETTLE);
 
@@ -198,6 +204,7 @@ fn a_restarted_foreman_waits_for_its_workers_and_keeps_the_drains() {
 fn a_reserve_expires_a_day_after_the_last_contact_even_across_a_restart() {
     let (mut harness, master, _) = site();
     add_to_reserve(&mut harness, master, &[1, 2], &[]);
+    // This day does not count, because the master is still connected.
     harness.advance(RESERVE_LIFETIME);
     harness.disconnect(master);
     harness.advance(RESERVE_LIFETIME - Span::secs(1));

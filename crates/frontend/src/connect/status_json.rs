@@ -193,8 +193,8 @@ fn file_json(file: &FileStatistics) -> Value {
     })
 }
 
-/// Returns the fraction of requests for a file that was already cached or being fetched, or `None`
-/// if there were no requests.
+/// Returns the fraction of requests for a file that was already cached (`hits`) or being
+/// fetched (`joined`), or `None` if there were no requests.
 pub fn hit_rate(cache: &CacheStatus) -> Option<f64> {
     let hits = cache.hits.saturating_add(cache.joined);
     (cache.wanted > 0).then(|| hits as f64 / cache.wanted as f64)
@@ -205,6 +205,9 @@ pub fn worker_count(status: &StatusReply) -> u64 {
     let links = || status.links.iter().filter(|link| link.is_below);
     // The status counts children, which are workers and foremen alike, so subtract the foremen. For
     // example, a master with one worker and a foreman of three workers has 2 + 3 - 1 workers.
+    //
+    // `status.sites` lists the foremen at any depth, but only those that answered in time, so there
+    // may be more links to foremen than entries.
     let foremen = links()
         .filter(|link| link.peer.role == Role::Foreman)
         .count()

@@ -65,6 +65,7 @@ impl InputGroups {
                     }),
                 );
             }
+            // Keep only the files that fitted.
             files.retain(|digest, _| !failures.contains_key(digest));
             let mut first_task_inputs = tasks.inputs().take(1).flatten();
             if files.is_empty() || first_task_inputs.any(|file| failures.contains_key(&file.digest))
@@ -76,6 +77,7 @@ impl InputGroups {
                 // same disk.
                 self.bytes_max = Some(files.values().sum::<u64>() / 4);
             }
+            // Let the master delete what was uploaded, before the smaller group is tried.
             client.release_files().await;
         }
     }

@@ -2,7 +2,8 @@
 //!
 //! The *template*, the settings and files that all tasks share, is prepared first. The tasks follow
 //! in batches called *parts*, so that the first tasks run while the files of later tasks are still
-//! being read.
+//! being read. If the master is short of disk space, a part is split further into *groups*, and
+//! each group waits until the previous group's tasks have ended.
 
 use std::ops::Range;
 use std::path::PathBuf;
@@ -54,8 +55,8 @@ pub(crate) struct SubmitOptions {
     pub new_submit_note: Option<Vec<u8>>,
     /// Records each task before it is submitted.
     pub recorder: Option<Arc<Mutex<PlanRecorder>>>,
-    /// For a retry that only uploads new inputs: the failed task that gets the inputs of each row.
-    /// Empty otherwise.
+    /// Set by a retry that only uploads new inputs, and empty otherwise. For each row, names the
+    /// failed task that gets the row's inputs.
     pub tasks_to_amend: Vec<TaskId>,
     /// Whether the caller collects results while submitting. If so, uploads wait for free space at
     /// the master.
@@ -64,8 +65,8 @@ pub(crate) struct SubmitOptions {
 
 /// Submits the unsubmitted tasks of `ensemble`, and reports each part on `submitted`.
 ///
-/// `window_end` is the number of rows that may be submitted so far. A part waits until its first
-/// row is below that number. The initial value also limits the size of a part.
+/// The caller paces the submit by raising `window_end`: a part waits until `window_end` exceeds the
+/// index of its first row. The initial value of `window_end` also limits the size of a part.
 ///
 /// When `stop` becomes true, a submit request in progress is completed, but uploads are abandoned.
 ///
@@ -263,6 +264,7 @@ impl FileSender<'_> {
         let Some(error) = failures.into_values().next() else {
             return Ok(None);
         };
+        // The master's disk is full, so upload in groups from now on.
         if let ClientError::NoRoom { .. } = error {
             self.client.release_files().await;
             self.unsent.clear();
@@ -280,8 +282,8 @@ impl FileSender<'_> {
     }
 }
 
-/// Copies a file that changed during its upload. If the copy fails, the error is reported when the
-/// file is next read.
+/// Copies a file that changed during its upload, so that the stable copy is uploaded instead. If
+/// copying fails, the error is reported when the file is next read.
 async fn copy_changed(
     mut input_files: InputFiles,
     changed_path: PathBuf,

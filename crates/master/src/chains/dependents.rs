@@ -8,7 +8,8 @@
 //! For example, task 101 may wait for tasks 1 to 100, its *predecessors*. The master *watches* only
 //! the first open task in that range, and checks the dependency again when that task ends.
 //!
-//! A retried task replaces the failed task in the dependencies of other tasks.
+//! A retry gets a new task number. If task 5 fails and is retried as task 102, a dependency on
+//! tasks 1 to 100 waits for task 102 instead of task 5.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,7 +44,7 @@ pub(crate) struct Dependents {
     to_check: BTreeSet<Dependency>,
 }
 
-/// The effects of finished tasks on their dependents.
+/// The dependents that a check has released from some or all of their dependencies.
 #[derive(Debug, Default)]
 pub(crate) struct Released {
     /// Tasks whose dependencies are all met.
@@ -104,8 +105,7 @@ impl Dependents {
         self.watched.contains_key(&task)
     }
 
-    /// Returns the tasks that have a dependency that watches `task`. The result may include tasks
-    /// that have already ended.
+    /// Returns the dependents for which `task` is watched. Some of them may have ended already.
     pub fn waiting_for(&self, task: TaskId) -> impl Iterator<Item = TaskId> {
         let watched = self.watched.get(&task).into_iter().flatten();
         let waiting = watched.filter_map(|dependency| self.waiting.get(dependency));
@@ -142,6 +142,7 @@ impl Dependents {
         }
         let (mut split, mut names) = (BTreeSet::new(), BTreeSet::new());
         for dependency in BTreeSet::from_iter(state.dependencies(task)) {
+            // A dependency leaves `waiting` when it is met.
             let is_met = !self.waiting.contains_key(dependency);
             // A site can evaluate two kinds of dependency: on success, and on a single task's
             // output that gets a unique input name.
@@ -208,6 +209,7 @@ impl Dependents {
                 }
             }
         }
+        // If a newly watched task is already leased, its dependents may follow it to its site.
         for watched_task in watched_tasks {
             if leases.tasks().holder_of(watched_task).is_some() {
                 leases.ahead.check_successors_of(watched_task);
@@ -390,7 +392,7 @@ pub(crate) fn give_outputs(
     }
     let new_weight: usize = new_inputs.iter().map(MadeInput::weight).sum();
     // Enforce the task size limit; a weight is a size in bytes. The new inputs replace the met
-    // dependencies, so those no longer count.
+    // dependencies, so `met_weight` becomes free. `PROGRESS_BYTES` stay free for progress data.
     if template.weight() + input_summary.weight + new_weight
         > TASK_BYTES_MAX - PROGRESS_BYTES + met_weight
     {
@@ -415,8 +417,8 @@ pub(crate) fn fail_dependents(
     leases: &mut Leases,
     failed: BTreeMap<TaskId, Failure>,
 ) -> Vec<Outcome> {
-    // Cancel their attempts, because these tasks and their successors may have been sent to a site
-    // early.
+    // These tasks and their own dependents (successors) may already have attempts, because they
+    // were sent to a site early.
     for task in failed.keys() {
         leases.withdraw_successors(state, *task);
         leases.cancel_attempt(state, *task);

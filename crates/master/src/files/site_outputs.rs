@@ -4,6 +4,9 @@
 //! The master does not fetch a site output with the task's result. Tasks that need the file are
 //! placed at its site if possible. The master fetches it on demand if a task runs elsewhere or a
 //! user asks for it.
+//!
+//! A worker that is connected directly to the master has no foreman to hold its outputs. They are
+//! tracked here too, with the worker as their holder, but the files are in the master's store.
 
 use muster_proto::machine::Urgency;
 use muster_proto::task::FileRef;
@@ -51,8 +54,8 @@ impl UnrecordedOutputs {
         self.0.push((peer, files));
     }
 
-    /// Adds a file that the foreman at `link` has read from its site's storage. Returns `false` if
-    /// `link` is not a child.
+    /// Adds an input file that the foreman at `link` has read from its site's storage. It stays at
+    /// the site, and is therefore tracked like an output. Returns `false` if `link` is not a child.
     pub fn add_data(&mut self, sites: &mut Sites<'_>, link: LinkId, file: FileRef) -> bool {
         let child = sites.children.child_at(link);
         let Some((child, peer)) =

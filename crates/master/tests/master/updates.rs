@@ -29,8 +29,8 @@ fn failure_under_a_superseded_limit_uses_no_retry_even_after_a_restart() {
     harness.advance(Span::secs(600));
     assert_eq!(harness.outcomes().len(), 0);
 
-    let second = harness.take_assigned(worker)[0];
-    harness.end(worker, second, timed_out());
+    let second_attempt = harness.take_assigned(worker)[0];
+    harness.end(worker, second_attempt, timed_out());
     assert_eq!(harness.outcomes().len(), 1);
 }
 
@@ -40,6 +40,7 @@ fn held_tasks_survive_a_restart_and_create_no_demand() {
     harness.submit_tasks(template(0), 3);
     update(&mut harness, TaskChanges::default(), Some(true));
     let mut harness = harness.restart();
+    // A pool starts workers for waiting tasks (the demand). It connects like a user.
     let pool = harness.add_user();
     harness.receive(pool, muster_proto::wire::PoolCapacity { workers: 5 });
     assert!(
@@ -64,6 +65,7 @@ fn failure_limit_cancels_only_its_own_tasks_and_a_retry_resets_it() {
         keeps_running: false,
     });
     let (user, worker) = (harness.add_user(), harness.add_worker("first", 1));
+    // Submit 1 has five tasks and tolerates no failure. Submit 2 has two tasks and no limit.
     harness.submit(
         user,
         1,
@@ -78,10 +80,10 @@ fn failure_limit_cancels_only_its_own_tasks_and_a_retry_resets_it() {
     let first = harness.take_assigned(worker)[0];
     harness.fail(worker, first);
     harness.advance(Span::secs(30));
-    // One failed and four cancelled tasks. The second submit is unaffected. The retry below adds an
-    // eighth task, which must not be cancelled.
+    // One failed and four cancelled tasks. The second submit is unaffected.
     assert_eq!(harness.outcomes().len(), 5);
 
+    // The retry adds an eighth task, which must not be cancelled.
     harness.receive(
         user,
         RetryTasks {
@@ -99,16 +101,25 @@ fn failure_limit_cancels_only_its_own_tasks_and_a_retry_resets_it() {
 fn resubmit_applies_only_the_options_that_differ_from_the_last_submit() {
     // `template(n)` allows `n` retries. The user submits with 0 retries and then raises the
     // priority. Resubmitting with 2 or 0 retries sets the retries, and keeps that priority.
-    let updated = TaskChanges {
+    let prioritised = TaskChanges {
         priority: Some(5),
         ..TaskChanges::default()
     }
     .update(&template(0));
-    let changed = TaskChanges::of(&template(2)).resubmit(&updated);
+    let with_retries = TaskChanges::of(&template(2)).resubmit(&prioritised);
 
-    assert_eq!(TaskChanges::of(&template(0)).resubmit(&updated), updated);
-    assert_eq!((changed.policy.priority, changed.policy.retries), (5, 2));
-    assert_eq!(TaskChanges::of(&template(0)).resubmit(&changed), updated);
+    assert_eq!(
+        TaskChanges::of(&template(0)).resubmit(&prioritised),
+        prioritised
+    );
+    assert_eq!(
+        (with_retries.policy.priority, with_retries.policy.retries),
+        (5, 2)
+    );
+    assert_eq!(
+        TaskChanges::of(&template(0)).resubmit(&with_retries),
+        prioritised
+    );
 }
 
 /// Applies `changes` to all tasks. `Some(true)` puts them on hold, and `Some(false)` releases them.

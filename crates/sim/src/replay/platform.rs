@@ -1,8 +1,8 @@
 //! Converts the sites and workers of a real run to the TOML tables of a simulator scenario.
 //!
 //! A master logs the shape (cores, memory and GPUs) of the workers behind each connection. Workers
-//! with the same site and shape become one pool. Releases up to 0.5 logged only slot counts, so for
-//! their logs the shapes are estimated from the tasks.
+//! with the same site and shape become one pool. Releases up to 0.5 logged only a number of slots,
+//! which are taken to be cores. For their logs, the shapes are estimated from the tasks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -85,7 +85,8 @@ impl Platform {
         });
     }
 
-    /// Returns the TOML tables for the master, sites, pools and events within `period_ms`.
+    /// Returns the TOML tables for the master, sites, pools and events within `period_ms`. Adds a
+    /// sentence to `assumptions` for each assumption that the user should know about.
     pub fn to_toml(
         &self,
         tasks: &BTreeMap<TaskId, LoggedTask>,
@@ -197,6 +198,8 @@ impl Platform {
 impl WorkerChoice {
     /// Applies the overrides to the workers of one site. If the number of workers changes, the mix
     /// of shapes stays in proportion, with at least one worker of each shape.
+    ///
+    /// `arrivals` and the result list, for each shape, the time at which each worker connects.
     fn apply(self, arrivals: BTreeMap<Resources, Vec<Span>>) -> Vec<(Resources, Vec<Span>)> {
         let mut remaining_logged: usize = arrivals.values().map(Vec::len).sum();
         let mut remaining_target = self.workers_per_site.map(|count| count as usize);
@@ -223,9 +226,9 @@ impl WorkerChoice {
     }
 }
 
-/// Estimates the workers whose sizes are not in the log.
+/// Estimates the worker shapes that are not in the log.
 struct ShapeEstimator<'a> {
-    /// The workers that have run tasks, by site.
+    /// The hosts that have run tasks, by site.
     hosts_by_site: BTreeMap<&'a String, BTreeSet<&'a String>>,
     max_task_cores: u32,
     max_task_memory_bytes: u64,

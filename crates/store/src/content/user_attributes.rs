@@ -4,13 +4,13 @@
 //! A task reads a large input directly from the store, through an overlay mount that redirects
 //! writes. The stored file must therefore have the original file's attributes.
 //!
-//! The task gets a copy instead in two cases: if the file system has no extended attributes, or if
-//! the stored file already has the attributes of another original.
-//!
 //! A seal marks a stored file as verified. Normally the seal is a special modification time, but
 //! these objects must keep the user's time. Their seal is therefore an extended attribute (xattr),
 //! derived from the digest, mode and modification time. A write changes the time and thereby breaks
 //! the seal.
+//!
+//! The task gets its own copy of the input if the file system has no xattrs. It also gets a copy if
+//! the object already has the attributes of another original with the same contents.
 
 use std::fs::{File, Metadata, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -213,6 +213,7 @@ mod tests {
             Some(path.clone())
         );
 
+        // Verification renews a broken seal, and keeps the user's modification time.
         for stored in store.list() {
             store.unseal(&stored.unwrap()).unwrap();
         }

@@ -3,7 +3,7 @@
 //!
 //! Each record is stored as a frame: a header with a checksum, followed by the payload. Records are
 //! written in batches, and a batch is written only after the previous batch is durable. A bad frame
-//! is judged by the intact frames that follow it.
+//! is judged by the intact frames that follow it. If there are none, the write is torn.
 //!
 //! If an intact frame belongs to a later batch, the bad frame was already acknowledged, so the file
 //! is corrupt.
@@ -80,7 +80,8 @@ impl SegmentReader {
             .take(FILE_HEADER_BYTES as u64)
             .read_to_end(&mut bytes)?;
         let header = FileHeader::decode(FileKind::Segment, &path, &bytes)?;
-        // The salt and generation must match the manifest, and record numbers start at 1.
+        // The header must have this segment's number, and a first record number (`lsn`) of at least
+        // 1. Its other fields must equal those of the manifest.
         if header
             != (FileHeader {
                 number,
@@ -129,7 +130,7 @@ impl SegmentReader {
         Ok(ReadStep::Record(frame))
     }
 
-    /// Classifies the bytes at `offset`, where the record `expected_lsn` should begin.
+    /// Classifies the bytes at `next_offset`, where record number `expected_lsn` should begin.
     ///
     /// Reads the rest of the file up to twice, in pieces.
     pub(super) fn examine_tail(&self, expected_lsn: Lsn) -> io::Result<TailState> {
@@ -146,8 +147,8 @@ impl SegmentReader {
             return Ok(TailState::Corrupt);
         }
         loop {
-            // If the bad record was already durable when this frame was written, it was once
-            // complete on disk and has been damaged since.
+            // `frame.durable` is the last record that was durable when this frame was written. If
+            // that includes the bad record, the record was once complete and was damaged later.
             if frame.durable >= expected_lsn {
                 return Ok(TailState::Corrupt);
             }

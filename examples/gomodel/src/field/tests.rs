@@ -1,3 +1,6 @@
+//! Tests the force field of a protein model. A protein is a chain of beads, and its folded shape is
+//! its *native* structure. In the closures, `x` holds the beads' positions and `f` their forces.
+
 use super::*;
 use crate::tests::{hairpin, shaken, ubiquitin};
 
@@ -39,6 +42,7 @@ fn assert_forces_match_gradient(term: impl Fn(&[Vec3], &mut [Vec3]) -> f64, bead
 
 fn perturbed_hairpin() -> (Field, Vec<Vec3>) {
     let native = hairpin();
+    // Add 0.4 angstrom of noise, with seed 3.
     (Field::of(&native), shaken(&native, 0.4, 3))
 }
 
@@ -66,6 +70,8 @@ fn each_force_term_matches_its_energy_gradient() {
 #[test]
 fn non_native_forces_match_their_energy_gradient() {
     let (field, beads) = perturbed_hairpin();
+    // Pairs that are not in contact in the native structure (`strangers`) repel each other only at
+    // short range, so move the beads closer together.
     let compressed: Vec<Vec3> = beads
         .iter()
         .map(|bead| crate::vector::scale(0.6, *bead))
@@ -89,6 +95,7 @@ fn the_native_structure_has_the_energy_of_its_contacts() {
     let energy = field.apply(&native, &mut vec![[0.0; 3]; native.len()]);
     let contacts = field.contacts().len();
     assert_eq!((native.len(), field.bond_count(), contacts), (76, 75, 151));
+    // Each contact contributes an energy of -1.
     assert!(
         energy > -(contacts as f64),
         "non-native pairs only add energy"
@@ -102,6 +109,8 @@ fn the_native_structure_has_the_energy_of_its_contacts() {
 #[test]
 fn every_non_bonded_pair_has_one_term() {
     let field = Field::of(&ubiquitin());
+    // Non-bonded beads are at least 4 apart along the chain, so 76 beads form 72 + 71 + ... + 1
+    // pairs.
     assert_eq!(field.contacts.len() + field.strangers.len(), 72 * 73 / 2);
 }
 

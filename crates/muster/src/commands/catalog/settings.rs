@@ -1,5 +1,8 @@
 //! `muster catalog get`, `put`, `cas` and `del`: read and write settings. Each setting has a
 //! version number that increases with every change.
+//!
+//! With `--kind`, `put` and `del` also work on a project's fair-share weight, and `del` works on
+//! the record of a revoked key.
 
 use std::io::{self, Write};
 
@@ -198,7 +201,7 @@ pub fn cas(args: &CasArgs) -> Result<ExitCode, CommandError> {
     })
 }
 
-/// Deletes a setting. The exit code is 1 if it does not exist.
+/// Deletes an item. The exit code is 1 if it does not exist.
 pub fn del(args: &DelArgs) -> Result<ExitCode, CommandError> {
     send_command(args.kind.key(&args.key), &args.write, |key| {
         CatalogCommand::Delete {

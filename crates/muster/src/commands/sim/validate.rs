@@ -106,13 +106,13 @@ pub fn run(args: &ValidateArgs) -> Result<ExitCode, CommandError> {
     {
         let workload = Workload::new(kind, args.tasks, args.seed);
         eprintln!("muster: {}: {}", kind.name(), workload.description());
-        report(runtime.block_on(run_and_simulate(args, &scratch, &workload, &host))?)?;
+        report(runtime.block_on(validate_basic_workload(args, &scratch, &workload, &host))?)?;
     }
     let mut slow_master = None;
     for (case, name, description) in LimitCase::ALL.into_iter().filter(|case| is_chosen(case.1)) {
-        // If `foremen()` is set, the case deliberately slows the master down until its CPU is
-        // saturated. The simulator needs the costs of that slowed master, so measure them once for
-        // all such cases.
+        // The cases with `MANY_WORKERS` slow the master down until its CPU is saturated. Only these
+        // cases specify a number of foremen. The simulator needs the costs of the slowed master, so
+        // measure them once.
         if case.foremen().is_some() && slow_master.is_none() {
             eprintln!("muster: measuring the costs of a master");
             slow_master = Some(runtime.block_on(measure_slow_master(scratch.path()))?);
@@ -120,7 +120,7 @@ pub fn run(args: &ValidateArgs) -> Result<ExitCode, CommandError> {
         eprintln!("muster: {name}: {description}");
         let dir = scratch.path().join(name);
         let layers = case.layers(args.tasks, args.seed);
-        let real = runtime.block_on(run_case(case, &dir, &layers))?;
+        let real = runtime.block_on(run_limit_case(case, &dir, &layers))?;
         let scenario_toml = if case == LimitCase::Replay {
             let log = dir.join(real_run::SITE_EVENT_LOG);
             scenario_of(&read_log(&log)?, &log, WorkerChoice::default())?.text
@@ -190,7 +190,7 @@ fn parse(name: &str, scenario: &str) -> Result<Scenario, SimError> {
 
 /// Runs a case's tasks on real processes, with their state in `dir`. `layers` holds the tasks in
 /// batches, in the order in which they are submitted.
-async fn run_case(
+async fn run_limit_case(
     case: LimitCase,
     dir: &Path,
     layers: &[Vec<ParsedJob>],
@@ -218,7 +218,7 @@ async fn run_case(
     })
 }
 
-async fn run_and_simulate(
+async fn validate_basic_workload(
     args: &ValidateArgs,
     scratch: &Scratch,
     workload: &Workload,

@@ -33,6 +33,7 @@ fn updates_holds_and_budgets_change_no_result_under_faults() {
 #[test]
 fn updates_apply_to_all_later_starts_and_start_nothing_twice() {
     for seed in 0..SEEDS {
+        // Tasks take 40 to 200 s, so many would fail unless the update raises this time limit.
         let mut generated = generate_workload(seed, |template| {
             template.policy.wall_max = Some(Span::secs(100))
         });
@@ -214,6 +215,7 @@ fn sites_apply_the_failure_limit_while_the_master_is_away() {
         }
         starts_without_master += runs.iter().filter(|run| run.spec.started > at(60)).count();
         run_to_completion(&mut world);
+        // The limit must have kept some tasks from ever starting.
         assert!(
             BTreeSet::from_iter(world.observer.0.iter().map(|run| run.spec.attempt.key)).len()
                 < TASKS as usize,
@@ -263,8 +265,8 @@ impl Observer for Runs {
     }
 }
 
-/// Generates a world in which one user submits `TASKS` single-core tasks of a few minutes each, at
-/// 30 s. Each site keeps a reserve of tasks that it may start without the master.
+/// Generates a world in which one user submits `TASKS` single-core tasks of 40 to 200 s each, at
+/// time 30 s. Each site keeps a reserve of tasks that it may start without the master.
 fn generate_workload(seed: u64, edit_template: impl Fn(&mut Template)) -> GeneratedWorld {
     let mut generated = generate_world(
         seed,

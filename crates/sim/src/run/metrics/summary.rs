@@ -32,7 +32,7 @@ pub(in crate::run) fn make_report(
     submitted: u64,
 ) -> RunReport {
     let (master_inputs, master_ns) = masters_cost(&world);
-    let inputs_handled = total_inputs_handled(&world);
+    let inputs_handled = state_machine_input_count(&world);
     let (events, now) = (world.event_count(), world.now());
     world.observer.attempts.count_running(now);
     let scaling = super::scaling::measure(scenario, &world);
@@ -115,7 +115,7 @@ fn masters_cost(world: &World<RoleMachine, RunMetrics>) -> (u64, u64) {
         .fold((0, 0), |sum, cost| (sum.0 + cost.0, sum.1 + cost.1))
 }
 
-fn total_inputs_handled(world: &World<RoleMachine, RunMetrics>) -> u64 {
+fn state_machine_input_count(world: &World<RoleMachine, RunMetrics>) -> u64 {
     world
         .actors()
         .map(|actor| world.state_machine_cost(actor).0)
@@ -126,22 +126,23 @@ fn core_days(metrics: &RunMetrics, now: Time) -> CoreDays {
     let attempts = &metrics.attempts;
     let available_core_us = metrics.present_core_us(now) - metrics.core_us_before_submit;
     CoreDays {
-        busy: core_days_from(attempts.success_core_us),
-        lost: core_days_from(
+        busy: core_us_to_days(attempts.success_core_us),
+        lost: core_us_to_days(
             attempts
                 .run_core_us
                 .saturating_sub(attempts.success_core_us),
         ),
-        idle: core_days_from(available_core_us.saturating_sub(attempts.run_core_us)),
+        idle: core_us_to_days(available_core_us.saturating_sub(attempts.run_core_us)),
     }
 }
 
-fn core_days_from(core_us: u128) -> f64 {
+fn core_us_to_days(core_us: u128) -> f64 {
     // A day has 86,400 million microseconds.
     core_us as f64 / 86_400e6
 }
 
-/// Returns the mean and standard deviation in minutes, from sums over times in seconds.
+/// Returns the mean and standard deviation of `count` times, in minutes. `sum` is the sum of the
+/// times in seconds, and `squares` is the sum of their squares.
 fn mean_and_sd(sum: f64, squares: f64, count: u64) -> MeanAndDeviation {
     if count == 0 {
         return MeanAndDeviation::default();
@@ -168,6 +169,7 @@ fn losses(metrics: &RunMetrics) -> BTreeMap<&'static str, u64> {
     losses
 }
 
+/// Returns how often the workers and the foremen found a task's input files in their caches.
 fn caches(metrics: &RunMetrics) -> Vec<CacheReport> {
     let inputs = &metrics.inputs;
     // `needed` and `fetched` are `(files, bytes)`. A needed file that was not fetched is a hit.
@@ -188,6 +190,7 @@ fn caches(metrics: &RunMetrics) -> Vec<CacheReport> {
     caches
 }
 
+/// Returns the times by which 50 %, 95 % and 99 % of the tasks were done.
 fn done_times(metrics: &RunMetrics) -> DoneTimes {
     let attempts = &metrics.attempts;
     // Clamp to the last outcome, because a quantile is rounded up to the end of its histogram
@@ -241,8 +244,8 @@ fn straggler_thresholds(scenario: &Scenario, groups: &Groups) -> AbortThresholds
 
 /// Pairs each published figure that the scenario quotes with its simulated value.
 fn compare_with_published(scenario: &Scenario, report: &RunReport) -> Vec<PublishedFigure> {
-    let claims = scenario.published_figures.iter();
-    claims
+    let figures = scenario.published_figures.iter();
+    figures
         .filter_map(|(name, published)| {
             Some(PublishedFigure {
                 name: name.clone(),
