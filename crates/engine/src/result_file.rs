@@ -70,11 +70,12 @@ impl ResultWriter {
         ))
     }
 
-    /// Discards `previous_results` if one of their input files has changed, and saves them as
-    /// `FILE.outdated`.
+    /// If an input of `previous_results` has changed, copies the result file to `FILE.outdated`,
+    /// and then empties both the file and `previous_results`.
     ///
-    /// `used_inputs` lists the files from which the previous results were computed. `current_inputs` lists
-    /// all files that this run reads; their fingerprints are recorded for the next run.
+    /// `used_inputs` lists the files from which the previous results were computed.
+    /// `current_inputs` lists all files that this run reads; their fingerprints are recorded for
+    /// the next run.
     ///
     /// # Errors
     /// Fails if the file cannot be copied or emptied.

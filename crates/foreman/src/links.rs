@@ -1,13 +1,15 @@
 //! The foreman's connections to its parents (masters or other foremen) and its children (workers or
 //! other foremen).
 //!
-//! This module tracks the route to each master, the resources that children offer, and the site's
-//! access rules. `parents` and `children` handle the frames from the two kinds of peer, and call
-//! `attempts` to create and end leases.
-//!
-//! `offers` sums the resources of the children, within the limits of `site_rules`. `projects` and
-//! `master_copies` decide which masters the site serves. `masters` stores each master's templates,
-//! the settings that many tasks share. `parent_links` knows the link that leads to each master.
+//! - `parents` and `children` handle the frames from these peers. They call the crate's `attempts`
+//!   module to create and end leases.
+//! - `parent_links` knows the link that leads to each master.
+//! - `site_links` groups the peers with the outbox that batches messages to them.
+//! - `site_rules` holds the site's access rules and limits.
+//! - `offers` sums the children's resources, within those limits.
+//! - `projects` tracks the projects whose tasks reach the site.
+//! - `master_copies` chooses among master processes that run from copies of the same state.
+//! - `masters` stores each master's templates, the settings that many tasks share.
 
 pub(crate) mod children;
 pub(crate) mod master_copies;

@@ -1,5 +1,5 @@
-//! Polls the catalog for the projects, sites and replicas that the dashboard's federation page
-//! shows.
+//! Fetches the data for the dashboard's federation page from the catalog, a directory service that
+//! is replicated with Raft. The page shows the projects, the sites and the catalog's own replicas.
 
 use std::cell::{Ref, RefCell};
 use std::collections::BTreeMap;
@@ -39,7 +39,7 @@ impl CatalogFollower {
         }
     }
 
-    /// Polls the catalog whenever a reader requests fresh data.
+    /// Polls the catalog whenever `refresh` asks for fresh data.
     pub(crate) async fn run(&self) -> Infallible {
         let lists = self.lists_poll.serve(async || {
             let error_message = self

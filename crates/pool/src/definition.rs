@@ -28,7 +28,7 @@ pub struct Definition {
     /// Additional `muster worker` options, such as `--pin`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub worker_options: Vec<String>,
-    /// The features that the workers offer to tasks.
+    /// The workers' features: labels that a task can require.
     #[serde(default)]
     pub features: Vec<String>,
     /// Countable resources, such as licences, that each worker offers.
@@ -37,8 +37,8 @@ pub struct Definition {
     /// Number of nodes per job, for multi-node jobs that start one worker on each node.
     #[serde(default)]
     pub nodes: Option<u32>,
-    /// Whether `nodes` was taken from the batch system options in `options`. If so, those options
-    /// also specify the cores.
+    /// Whether `nodes` was read from `options`, such as Slurm's `-N 2`. If so, those options also
+    /// specify the cores.
     #[serde(default)]
     pub has_nodes_of_options: bool,
     /// The resources to request on each node, for batch systems that need an explicit size for a
@@ -55,14 +55,14 @@ pub struct Definition {
     pub queue_time_ms: u64,
     /// The wall-time limit of each job.
     pub time_limit_ms: Option<u64>,
-    /// Only applies without `time_limit_ms`. If true, every job requests a time limit based on its
-    /// task's limit. If false, a job does so only when the batch system's default is too short.
+    /// Whether every job asks for a wall time based on its tasks' time limit. If false, a job asks
+    /// only when the batch system's default is too short. Ignored if `time_limit_ms` is set.
     #[serde(default)]
     pub asks_for_time: bool,
     /// How long a worker stays without a task before it exits.
     pub idle_ms: u64,
-    /// Whether the user set `idle_ms` explicitly. Only needed if the chosen value equals the
-    /// default.
+    /// Whether the user set `idle_ms` explicitly. This distinguishes the default from a chosen
+    /// value that happens to equal it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_idle_timeout: bool,
     /// Cores per worker, in thousandths. Defaults to what a waiting task needs, or to all of the

@@ -1,10 +1,10 @@
 //! Limits how fast a pool submits batch jobs.
 //!
-//! At first, at most `Definition::backlog` jobs are queued. Once a worker has connected, jobs are
-//! known to work, and the pool submits as many jobs as the tasks need. If a job fails to start, the
-//! backlog limit applies again.
+//! At first, at most `Definition::backlog` jobs are queued. Once a worker has connected, the setup
+//! is known to work, and the pool submits as many jobs as the tasks need. If a job fails to start,
+//! the backlog limit applies again.
 //!
-//! Short tasks get fewer jobs, because a job should have at least as much work as it took to start.
+//! Short tasks get fewer jobs, because a job should be busy for at least as long as its start took.
 //! For example, if a one-core job takes 60 s to start, 600 one-second tasks justify 10 jobs.
 
 use muster_proto::wire::WaitingTasks;
@@ -37,6 +37,7 @@ impl Pool {
         definition: &Definition,
         waiting: &[WaitingTasks],
     ) -> usize {
+        // SSH and local pools have no batch queue.
         if definition.system.hosts().is_some() {
             return usize::MAX;
         }
@@ -47,6 +48,7 @@ impl Pool {
         };
         // The start-up time of a job, estimated from the last working job's time in the queue.
         let startup_ms = working_job.queued_ms.min(definition.idle_ms).max(SETTLE_MS);
+        // A job may not have requested cores. Its size is then known only from its worker's slots.
         let cores_milli = u64::from(
             working_job
                 .cores_milli

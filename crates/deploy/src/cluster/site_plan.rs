@@ -28,15 +28,15 @@ use crate::services::{self, Manager, environment};
 use crate::step::Step;
 use crate::waiting::Waiting;
 
-/// Whether a site was created by `muster up` or by `muster site add`. The two commands were
-/// released with different defaults.
+/// Whether a site was created by `muster up` or by `muster site add`. The two commands have
+/// different defaults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SiteKind {
     /// Created by `muster up` for a project. The site and its pool are named after the project.
     /// Without a batch system, the workers run on this host.
     OfProject,
-    /// A site that joined by invitation. By default it gets a pool only if the host has a batch
-    /// system. The pool is named after the batch system.
+    /// Joined by invitation, as `muster site add` does. By default the site gets a pool only if the
+    /// host has a batch system. The pool is named after the batch system.
     Joined,
 }
 
@@ -97,6 +97,7 @@ impl SitePlan {
     ) -> Result<SitePlan, CommandError> {
         let _waiting = Waiting::for_event("the batch system to check the options");
         let site = Site::named(name)?;
+        // Fail now if the data options are invalid.
         options.data.offers()?;
         let (foreman, mut data) = (Daemon::foreman(&site)?, options.data.to_arguments());
         foreman.refuse_manual_start()?;
@@ -203,6 +204,7 @@ impl SitePlan {
         }
         steps.extend(self.apply_pool()?);
         steps.extend(self.report_old_data_and_pools()?);
+        // The site runs now, so delete any options that were saved when it was stopped.
         super::joined_site::forget(&self.site)?;
         if manager == Manager::None {
             warn_about_missing_manager();
@@ -235,8 +237,8 @@ impl SitePlan {
     ///
     /// That happens in three cases:
     ///
-    /// - The foreman has served only one project so far, and will now get `--projects .*`.
-    /// - The pool gets new batch options, which may charge a compute allocation.
+    /// - The foreman has served only one project so far, and will now serve all (`--projects .*`).
+    /// - The pool gets new batch options, for example an account to which its jobs are charged.
     /// - The foreman offers new data.
     fn would_widen_access(&self) -> Result<bool, CommandError> {
         let foreman = &self.foreman;

@@ -1,4 +1,4 @@
-//! The file format of all records: append-only JSON lines.
+//! The file format of the records that commands keep of their runs: append-only JSON lines.
 //!
 //! Several commands may append to one file. A reader skips a line that was truncated by a crash, or
 //! whose type was introduced by a later release.
@@ -42,8 +42,8 @@ pub(super) fn append(file: &File, path: &Path, lines: &[impl Serialize]) -> Resu
         .map_err(|source| FileError::new(path, source))
 }
 
-/// Appends bytes. On NFS, holds a lock until the data is synced, because each client appends at the
-/// end that it last saw and two hosts could overwrite each other's lines.
+/// Appends bytes. On NFS, holds a lock until the data is synced. An NFS client appends at the last
+/// file size that it saw, so without the lock two hosts could overwrite each other's lines.
 fn write_at_end(mut file: &File, bytes: &[u8]) -> io::Result<()> {
     let is_on_nfs =
         rustix::fs::fstatfs(file).is_ok_and(|stat| stat.f_type == rustix::fs::NFS_SUPER_MAGIC);

@@ -49,7 +49,8 @@ impl SiteKeys {
         })
     }
 
-    /// Returns a site if it has its own keys. Sites of release 0.5 use the account's keys.
+    /// Returns a site if it has its own keys. A site that was set up by release 0.5 has none, and
+    /// uses the account's keys.
     pub fn find(name: &str) -> Option<SiteKeys> {
         SiteKeys::named(name)
             .ok()
@@ -131,10 +132,11 @@ pub fn all() -> Vec<SiteKeys> {
 /// Chooses the keys with which a client connects to `project`. Returns the site that has these
 /// keys, or `None` to use the account's keys.
 ///
-/// The account's keys are preferred in each of these cases:
+/// The candidate is the site that was added for the project, or else the first site. If the account
+/// has keys, they are used instead in each of these cases:
 ///
 /// - The project's master runs on this host and belongs to the account's federation.
-/// - The account belongs to the same federation as the site, and has a personal certificate.
+/// - The account belongs to the same federation as the candidate, and has a personal certificate.
 /// - No site was added for the project, and the account may have its own way to reach it, for
 ///   example through a catalog or because `project` is a `HOST:PORT` address.
 pub fn for_project(project: Option<&str>) -> Option<SiteKeys> {

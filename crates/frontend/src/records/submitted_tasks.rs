@@ -1,15 +1,16 @@
-//! A per-master index that maps task ids to this computer's run records.
+//! Remembers which *run* (one `muster run` or `muster submit` on this computer) created each task.
+//! There is one index file per master, `records/masters/ID`.
 //!
-//! A *run* is one `muster run` or `muster submit`. Within its run, a task has a *row*, counted from
-//! 0, and a *number*, which is the row plus 1. A `RowRun` is a run-length encoded mapping from ids
-//! to rows, such as "tasks 50 to 59 are rows 0 to 9".
+//! The master knows a task by its id, but a run's record knows it by its *row*, counted from 0. The
+//! index maps ids to rows in consecutive stretches (`RowRun`), such as "tasks 50 to 59 are rows 0
+//! to 9". A task's *number* in its run is its row plus 1.
 //!
-//! The index also holds data that belongs to no single run: the master's names, the order of the
-//! commands, and what `muster wait` has reported. The file is `records/masters/ID`.
+//! An id alone can be ambiguous, because a master that has lost task 50 may give that id to a new
+//! task. Each id is therefore stored with the *incarnation* (one start of the master) that issued
+//! it. An entry only applies if `client.identify` still reports the same incarnation for the id.
 //!
-//! Each start of a master is an *incarnation*. A master that is restored from a backup may have
-//! lost task 50, and may give that id to a new task. To tell the two tasks apart, each id is stored
-//! with the incarnation that issued it.
+//! The index also holds data that belongs to no single run: the names by which the master was
+//! reached, the order of the commands, and what `muster wait` has reported.
 
 mod history;
 
@@ -48,9 +49,9 @@ pub(super) enum IndexEntry {
     Command(LastSubmit),
     /// The exit code of a `muster wait all`, and whether all tasks had ended.
     Waited(u8, bool),
-    /// Tasks that were resubmitted to a master that does not store submits.
+    /// Tasks that were retried at a master that does not remember retries itself.
     Retried(Vec<TaskIdentity>),
-    /// Tasks that the master has accepted.
+    /// A part of a submit that the master has accepted.
     Part(SubmitRange),
     /// The user has been told the outcomes of these tasks, or that they are lost.
     Reported(Incarnation, Vec<TaskRange>),
@@ -87,7 +88,7 @@ pub(super) struct SubmitRange {
     /// The time at which the submit began.
     #[serde(default)]
     pub at: Option<FileTime>,
-    /// The absolute output directory, if the master does not keep it.
+    /// The absolute output directory, if the master does not record that path.
     pub output_dir: Option<String>,
     /// Contains only the category if the run's record has the full description.
     pub description: Arc<SubmitDescription>,
@@ -119,7 +120,7 @@ pub struct SubmitDescription {
 /// A task's run, and its number in that run.
 pub type RunPlace = (RunPart, u64);
 
-/// The outputs of a submit that contain wildcards. They may contain placeholders too.
+/// A submit's output names that contain wildcards. They may also contain placeholders such as `{}`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct OutputPatterns {
     /// The patterns that a successful task's files should match.
@@ -392,7 +393,7 @@ impl SubmittedTasks {
         }
     }
 
-    /// Returns the output directory of a task whose master does not keep it.
+    /// Returns the output directory of a task whose master does not record that path.
     pub fn output_dir(&self, client: &Client, task: TaskId) -> Option<PathBuf> {
         self.range_containing(client, task)?
             .output_dir

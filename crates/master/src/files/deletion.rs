@@ -1,5 +1,10 @@
-//! Deletes unreferenced files from the master's store, and releases unreferenced site outputs
-//! (files that are kept at the site that produced them).
+//! Deletes the files that the master's state no longer refers to.
+//!
+//! A file may be in the master's own store, or be a *site output*, which is kept at the site that
+//! produced it. The master *frees* a site output by allowing the site to delete it.
+//!
+//! Both happen only after a grace period, in which the file may gain a new reference. `collector`
+//! holds the timers, separately for the store and for sites.
 
 use muster_proto::limits::SITE_OUTPUT_GRACE;
 use muster_proto::machine::{Gate, Output};
@@ -42,8 +47,8 @@ impl Files {
         has_freed
     }
 
-    /// Immediately deletes the files of partly downloaded results that were deferred for lack of
-    /// space, unless something else needs the files.
+    /// Deletes the files that have arrived for results whose download is now deferred for lack of
+    /// space. There is no grace period, but a file stays if something else needs it.
     pub fn delete_deferred(
         &self,
         journal: &MasterJournal,
@@ -74,6 +79,8 @@ impl Files {
                 continue;
             };
             collector.schedule_at_site(now + SITE_OUTPUT_GRACE, digest);
+            // Outputs that tasks have read are kept for later readers, up to a total size. The
+            // outputs that no longer fit are due at once.
             if !state.is_referenced(digest) {
                 let (file, bytes_max) = (FileRef { digest, bytes }, self.eviction.bytes_max);
                 for evicted in self.intermediate_outputs.release(file, bytes_max) {
@@ -98,7 +105,7 @@ impl Files {
     }
 
     /// Lets the site of an unreferenced output delete it, and returns whether the output was freed.
-    /// A disconnected site is asked again after another grace period.
+    /// If the site is disconnected, this is retried after another grace period.
     fn free_site_output(
         &mut self,
         now: Time,
@@ -126,7 +133,7 @@ impl Files {
 }
 
 /// Returns whether the durable state needs a file in the master's store. This includes a file that
-/// tasks only passed on unchanged, because no task can recompute it.
+/// tasks only passed on unchanged from input to output, because no task can recompute it.
 fn needs_file(state: &DurableState, digest: Digest) -> bool {
     state.is_referenced(digest)
         || is_in_master_store(state, digest)

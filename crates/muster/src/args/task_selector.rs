@@ -1,13 +1,13 @@
 //! Parses task selectors such as `1-10` or `last`, and checks that the selected tasks exist.
 //!
-//! The master *issues* a number to each submitted task. A task is *lost* if the master no longer
-//! knows it, because the master was restored from a backup or the project was created again. For
-//! example, if 120 tasks were submitted and the backup ends at task 100, then tasks 101 to 120 are
-//! lost. The restored master *skips* a block of numbers after 100, so that no new task is mistaken
-//! for a lost task.
+//! A task is *lost* if the master no longer knows it. For example, if 120 tasks were submitted and
+//! the master is restored from a backup that ends at task 100, then tasks 101 to 120 are lost. The
+//! restored master *skips* a block of numbers after 100, so that no new task is mistaken for a lost
+//! task. Tasks are also lost if a project is created again, and their numbers may then be reused.
 //!
-//! This computer keeps a record of its submits to each master. The parameter `name`, a project name
-//! or an address, selects the master whose records are read.
+//! The checks compare the numbers that the master has issued (`Numbering`) with this computer's
+//! records of its submits. The parameter `name`, a project name or an address, selects the master
+//! whose records are read.
 
 use muster_frontend::TaskRange;
 use muster_frontend::records::last_submit::{LastSubmit, LastWait, SubmitProgress};
@@ -37,7 +37,8 @@ pub enum TaskSelector {
 }
 
 impl TaskSelector {
-    /// Parses `5`, `t5`, `1-10`, `1-10:2`, several of these with commas, `all`, `last` or `here`.
+    /// Parses `all`, `last`, `here`, or a comma-separated list of items such as `5`, `t5`, `1-10`
+    /// and `1-10:2` (every second task).
     ///
     /// # Errors
     /// Fails if the text has none of these forms, or selects more than `RANGES_MAX` ranges.
@@ -85,8 +86,8 @@ impl TaskSelector {
         Ok(TaskSelector::Ranges(ranges))
     }
 
-    /// Like `parse`, but also resolves `last` and `here`. If the selected submit is incomplete,
-    /// asks the master which of its tasks arrived.
+    /// Like `parse`, but also checks that `last` or `here` refers to a recorded submit. If that
+    /// submit is incomplete, asks the master which of its tasks arrived, and updates the record.
     ///
     /// # Errors
     /// Fails like [`TaskSelector::parse`], if there is no matching submit, or if the master has
@@ -188,7 +189,7 @@ pub fn check_last_submit(submit: &LastSubmit, numbering: &Numbering) -> Result<(
 }
 
 /// Returns the tasks that `text` selects at the master `name`, after checking that they exist. A
-/// range may be too long: `1-100` selects ten tasks if only ten were submitted.
+/// range may extend past the last task: `1-100` selects ten tasks if only ten were submitted.
 ///
 /// # Errors
 /// Fails if the selection is empty, an individually listed task does not exist, or a task is lost.

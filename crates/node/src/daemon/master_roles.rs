@@ -1,4 +1,7 @@
 //! Runs a master process as the primary or the standby, and switches between these roles.
+//!
+//! The primary serves the project. The standby mirrors its state, and takes over if it fails. The
+//! catalog, a directory of all projects, records which process is the primary.
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -170,6 +173,12 @@ async fn run_role(
 }
 
 /// Chooses the first role from the command line and the role saved in the state directory.
+///
+/// The saved role is `Mirror` for a standby, and `Paired` for a primary that had a standby. Both
+/// start as a standby and consult the catalog, because the other process may be the primary now.
+///
+/// `took_over` means that the previous start had `--take-over` too. A service repeats its options
+/// on every restart, so the repeated option must not displace a newer primary.
 fn initial_role(options: &MasterOptions) -> Result<MasterRole, DaemonError> {
     let mut file = RoleFile::load(&options.common.state_dir)?;
     match (options.start, file.role().clone()) {
@@ -191,7 +200,7 @@ fn initial_role(options: &MasterOptions) -> Result<MasterRole, DaemonError> {
         (MasterStart::Plain, CopyRole::Alone) => Ok(MasterRole::Primary(PrimaryStart::Plain)),
         (MasterStart::Plain, CopyRole::Replaced(reason)) => {
             // Clear the saved `took_over` flag, so that the next start with `--take-over` works. If
-            // this write fails, the next start prints the advice above again.
+            // this write fails, that start reports that `--take-over` is ignored.
             file.set_took_over(false).ok();
             Err(DaemonError::Replaced(reason))
         }

@@ -4,7 +4,7 @@
 //! whether it was started by a pool, by `--all-nodes` or by a user's job script.
 //!
 //! A launcher such as `srun` may start several processes on one node, which then split the grant
-//! evenly. Slurm and PBS call these processes tasks.
+//! evenly. Slurm and PBS call these processes "tasks", which are unrelated to Muster's tasks.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -206,11 +206,12 @@ fn read_pbs(variable: Variables<'_>, requested: Option<Resources>) -> Option<Gra
     let job = variable("PBS_JOBID")?;
     let number = |name| parse_count(&variable(name)?);
     let host_index = number("PBS_NODENUM").unwrap_or(0) as usize;
-    // Skip the query inside a Muster task, so that thousands of tasks that run Muster themselves do
-    // not flood the PBS server.
+    // Do not query the PBS server from inside a Muster task. Thousands of tasks may each run a
+    // Muster command, and would flood the server.
     let is_muster_task = requested.is_none() && variable("MUSTER_CORES").is_some();
     if !is_muster_task && let Some(allocation) = query_pbs(variable, &job, host_index) {
-        // The job script is task 1. `pbsdsh` starts further tasks, numbered in hexadecimal.
+        // PBS numbers a job's processes in hexadecimal. Number 1 is the job script, which gets the
+        // whole grant. The later ones come from PBS's launcher `pbsdsh`, and split the grant.
         let task = variable("PBS_TASKNUM").and_then(|task| u32::from_str_radix(&task, 16).ok());
         return Some(Grant {
             size: allocation.size,
@@ -368,6 +369,7 @@ mod tests {
                 3,
                 0,
             ),
+            // This host is `a`, which the node file lists twice.
             ("PBS_JOBID=7.head NCPUS=1 PBS_NODEFILE=@", "a\na\nb\n", 2, 0),
             (
                 "_CONDOR_MACHINE_AD=@",
@@ -375,6 +377,7 @@ mod tests {
                 3,
                 2_048,
             ),
+            // Without `JOB_ID`, this is not a Grid Engine job.
             ("NSLOTS=2", "", 0, 0),
         ] {
             fs::write(&file, contents).unwrap();

@@ -1,7 +1,8 @@
 //! Tests that transferred files arrive complete and verified, or not at all.
 //!
-//! The nodes run the real driver with the scripted state machine from `toy`. A test chooses the
-//! machine's outputs and checks its inputs.
+//! Each node runs the real driver, which performs the IO for a state machine. The test plays the
+//! state machine (see `toy`): it emits an `Output` such as `Fetch`, and checks the `Input` with
+//! which the driver answers.
 
 use std::sync::Arc;
 
@@ -60,6 +61,7 @@ async fn missing_or_oversized_files_are_not_stored() {
 
     for bytes in [pattern(1, 100), pattern(1, 2 << 20)] {
         let oversized = store_bytes(&master.store, &bytes);
+        // The worker expects one byte less than the file has.
         fetch_one(&worker, to_master, oversized, bytes.len() as u64 - 1).await;
         expect_fetch_results(&mut worker, to_master, &[oversized], FetchResult::Failed).await;
         assert_eq!(worker.store.contains(oversized), None);
@@ -86,7 +88,8 @@ async fn deleted_file_can_be_fetched_again() {
         gate: Gate::Now,
     };
     for _ in 0..20 {
-        // Requests take effect in the order in which they were made, even if they overlap. The last one wins.
+        // `forget` deletes the file. Requests take effect in order, even if they overlap, so the
+        // file must exist after the last fetch.
         worker.emit(vec![fetch(), forget(), fetch()]).await;
         expect_fetch_results(
             &mut worker,

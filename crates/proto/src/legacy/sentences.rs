@@ -1,9 +1,10 @@
-//! Handles status notes and `muster explain` lines for wire versions 1 to 9, which send them as
-//! plain text without a typed value.
+//! Exchanges *sentences* (status notes and `muster explain` lines) with wire versions 1 to 9.
 //!
-//! The functions here classify the text by matching fixed phrases. Released clients match the same
-//! phrases, so the messages in [`crate::text`] must keep them. `tests/proto/reasons.rs` checks
-//! this.
+//! Current peers send a sentence as a typed value, but these versions know only plain text. This
+//! module reduces outgoing sentences to text, and classifies incoming text by fixed phrases.
+//!
+//! Old clients match the same phrases, so the messages in [`crate::text`] must keep them.
+//! `tests/proto/reasons.rs` checks this.
 
 use crate::logs::task_record::without_numbers;
 use crate::reason::HasSentence;

@@ -3,7 +3,8 @@
 //! If task B reads an output of task A, then A is the producer, and the output is a `MadeInput` of
 //! B. A producer may return its small outputs together in archives.
 //!
-//! A periodic stop interrupts a task after its checkpoint interval, so that it saves its state.
+//! A task with a checkpoint interval is interrupted whenever that interval has passed, so that it
+//! saves its state. This is a *periodic stop*. The next attempt continues from the `Checkpoint`.
 
 use super::{Dependency, DependencyKind, InputFile, InputKind, LeaseAhead, Overlay, files_weight};
 use crate::outcome::{Failure, ReturnedFile, RunResult};
@@ -100,7 +101,8 @@ pub struct Checkpoint {
     /// The total run time of the attempts that ended in a periodic stop. It counts against the
     /// task's time limit. Set by the master.
     pub charged_time: Span,
-    /// The number of consecutive periodic stops that saved nothing. Each doubles the interval.
+    /// The number of consecutive periodic stops that saved nothing. Each doubles the checkpoint
+    /// interval.
     pub empty_stops: u8,
     /// Whether this is the last checkpoint of a task that has ended without success. A retry may
     /// continue from the checkpoint. Set by the master.
@@ -153,8 +155,8 @@ impl MadeInput {
             return Ok(Vec::new());
         };
         // `--input-from 1:T=300` is ambiguous: it may rename the output `T` to `300`, or refer to
-        // an output called `T=300`. Prefer an output with the literal name, because older releases
-        // had no renaming.
+        // an output called `T=300`. If an output has the literal name, use it, so that commands
+        // written for releases without renaming keep their meaning.
         let literal_name = RelPath::new(&format!("{}={}", output.as_str(), name.as_str())).ok();
         let literal_name = literal_name.filter(|literal_name| {
             output != name

@@ -16,7 +16,7 @@ use super::task_table::{NO_TASK, TaskList, TaskTable};
 #[derive(Debug)]
 pub(super) struct TaskQueue {
     list: TaskList,
-    /// The position and task table index of about one task in [`SAMPLED_ONE_IN`].
+    /// The sampled tasks, about one in [`SAMPLED_ONE_IN`], as (position, index in the task table).
     sample: BTreeSet<(u64, u32)>,
 }
 
@@ -33,6 +33,7 @@ impl TaskQueue {
         let is_later = |other: u32| other != NO_TASK && tasks.position(other) > position;
         let mut previous = self.list.last;
         if is_later(previous) {
+            // Jump to the first sampled task at or after `position`, and walk back from there.
             let mut later = self.sample.range((position, 0)..);
             previous = later.next().map_or(previous, |(_, sampled)| *sampled);
             while is_later(previous) {

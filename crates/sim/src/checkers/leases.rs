@@ -1,7 +1,8 @@
 //! Checks that a task is not leased to a second child (worker or foreman) while the first may still
-//! hold it (guarantees M7 and F3).
+//! hold it (M7 and F3 in `docs/reference/guarantees.md`). Each lease is for one numbered *attempt*
+//! at the task.
 //!
-//! A parent must assume that a child still holds an attempt:
+//! A parent (master or foreman) must assume that a child still holds an attempt:
 //!
 //! - while the link is up,
 //! - during the grace period after a disconnect, and
@@ -12,8 +13,8 @@
 //! held task is at first only a suspected conflict: the cancellation of the first lease may still
 //! be queued.
 //!
-//! A task is "leased ahead" if it is leased before its predecessors (the tasks that it depends on)
-//! have ended.
+//! A task may be *leased ahead*: before its predecessors (the tasks that it depends on) have ended.
+//! The parent may withdraw such a lease, for example if a predecessor runs at another child.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,7 +39,7 @@ pub struct LeaseChecker {
     partial_inventories: BTreeMap<(ActorId, ActorId), BTreeSet<AttemptId>>,
     /// When each link came up, by parent and child.
     linked_since: BTreeMap<(ActorId, ActorId), Time>,
-    /// The successors that were leased ahead, keyed by `(parent, predecessor)`.
+    /// For each `(parent, predecessor)`, the leased-ahead tasks that depend on that predecessor.
     successors: BTreeMap<(ActorId, TaskKey), BTreeSet<TaskKey>>,
     suspected_conflicts: Vec<SuspectedConflict>,
     /// The templates (settings shared by a batch of tasks) that allow stragglers to be aborted.
@@ -396,6 +397,8 @@ impl LeaseChecker {
     fn link_lost(&mut self, parent: ActorId, child: ActorId, now: Time) {
         self.partial_inventories.remove(&(parent, child));
         self.linked_since.remove(&(parent, child));
+        // A cancellation that was still queued for this child can no longer be observed, so assume
+        // that there was one for each suspected conflict and each contested attempt.
         self.suspected_conflicts
             .retain(|conflict| (conflict.parent, conflict.child) != (parent, child));
         self.held.retain(|(lease_parent, _), held| {
@@ -413,7 +416,7 @@ impl LeaseChecker {
             if *lease_parent == parent && lease.child == child {
                 lease
                     .grace_ends_at
-                    .get_or_insert(now + shortest_by_fast_clock(grace));
+                    .get_or_insert(now + shortest_real_duration(grace));
             }
         }
     }
@@ -442,7 +445,7 @@ impl LeaseChecker {
             if *lease_parent == dead_actor {
                 lease
                     .grace_ends_at
-                    .get_or_insert(now + shortest_by_fast_clock(FOREMAN_GRACE));
+                    .get_or_insert(now + shortest_real_duration(FOREMAN_GRACE));
             }
         }
     }
@@ -463,7 +466,7 @@ impl LeaseChecker {
     }
 }
 
-/// Returns the real duration of a grace period measured by a clock that runs 10% fast.
-fn shortest_by_fast_clock(grace: Span) -> Span {
+/// Returns how long a grace period really lasts if the parent's clock runs 10% fast.
+fn shortest_real_duration(grace: Span) -> Span {
     Span(grace.0 * 10 / 11)
 }

@@ -1,6 +1,7 @@
-//! Builds the simulator scenario for a validation workload, from parameters measured on the host.
-//! Validation runs the same sleeping tasks on real processes and in the simulator, and compares the
-//! results.
+//! Builds the simulator's side of a validation. A validation runs the same workload of sleeping
+//! tasks on real processes and in the simulator, and compares the results.
+//!
+//! A `Model` is the workload's simulator scenario, with timings that were measured on the host.
 
 use muster_proto::outcome::{ResourceUsage, ReturnedFile, RunResult};
 use muster_proto::task::{FileRef, OutputLocation};
@@ -164,8 +165,8 @@ fn toml(workload: &Workload, host: &HostParameters, site_name: fn(u32) -> String
 fn eviction_keys(workload: &Workload, worker: usize, restart_delay: Span) -> String {
     let kill = workload.kills.iter().find(|(killed, _)| *killed == worker);
     kill.map_or_else(String::new, |(_, at)| {
-        // The eviction time counts from the worker's start. The queue wait also delays the first
-        // start, so subtract it.
+        // The kill happens at `SUBMIT_AT + at`, but `eviction` counts from the worker's start. The
+        // worker starts at `restart_delay`, because the queue wait applies to its first start too.
         let lifetime = SUBMIT_AT + *at - restart_delay;
         format!(
             "queue = \"{}us\"\neviction = \"{}us\"\nstays = \"1d\"\n",

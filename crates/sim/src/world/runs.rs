@@ -123,7 +123,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         self.process(actor, incarnation)?.runs.remove(run)
     }
 
-    /// Starts the first run queued behind `run`, before the state machine learns that the slot is free.
+    /// Starts the first run queued behind `run`, before the state machine learns that the slot is
+    /// free.
     pub(super) fn start_next_queued(&mut self, actor: ActorId, run: u64) {
         let Some(process) = &mut self.actors[actor.0].process else {
             return;
@@ -159,6 +160,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         if !self.store_outputs(actor, &run_spec, &result) {
             return self.run_lost(actor, run, attempt, Loss::DiskFull);
         }
+        // A test may have injected a bug that alters results.
         self.mutate_result(&mut result);
         let ended = Observation::RunEnded {
             actor,

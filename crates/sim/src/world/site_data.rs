@@ -1,9 +1,9 @@
-//! Simulates a site's shared storage. The foreman reads input files from it into its content store,
-//! and writes task outputs to it.
+//! Simulates a site's shared storage. The foreman reads input files from this storage into its own
+//! content store, and writes task outputs to this storage.
 //!
-//! `start_data_read` and `start_data_write` only schedule an event, and `finish_data_read` and `finish_data_write` do the
-//! work when the event is due. They do nothing if the foreman has restarted meanwhile, which they
-//! detect by its `incarnation` (its number of starts).
+//! A `start_` method only schedules an event, and the matching `finish_` method does the work when
+//! the event is due. The event is ignored if the foreman has restarted meanwhile, which changes its
+//! `incarnation` (its number of starts).
 
 use muster_foreman::{DataRequest, WriteRequest};
 use muster_proto::Digest;
@@ -16,13 +16,13 @@ use crate::actor::{ActorId, LocalInput, Observation, Observer, RoleStateMachine}
 use crate::chaos_task::{BUCKET, site_data, storage_key};
 use crate::world::{Mutant, ScheduledEvent, World};
 
-/// Maximum time to read and hash a file from a site's storage, in microseconds.
-const READ_US_MAX: u64 = 500_000;
+/// Maximum time of a normal read or write in a site's storage, in microseconds.
+const IO_US_MAX: u64 = 500_000;
 
 impl<B: RoleStateMachine, O: Observer> World<B, O> {
     pub(super) fn start_data_read(&mut self, actor: ActorId, request: DataRequest) {
         let (incarnation, request) = (self.actors[actor.0].incarnation, Box::new(request));
-        let at = self.now + Span(self.rng.between(50, READ_US_MAX));
+        let at = self.now + Span(self.rng.between(50, IO_US_MAX));
         self.event_queue.schedule(
             at,
             ScheduledEvent::DataRead {
@@ -39,9 +39,9 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let incarnation = self.actors[actor.0].incarnation;
         // One write in twenty can be very slow.
         let delay_max_us = if self.rng.permille(50) {
-            20 * READ_US_MAX
+            20 * IO_US_MAX
         } else {
-            READ_US_MAX
+            IO_US_MAX
         };
         let at = self.now + Span(self.rng.between(50, delay_max_us));
         self.event_queue.schedule(
@@ -74,8 +74,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    /// Writes the file in `request`, if there is one. Writes can finish out of order, so an
-    /// existing file is only overwritten if `replaces` allows it.
+    /// Writes the file in `request`. A request without a file is only a permission check. Writes
+    /// can finish out of order, so an existing file is only overwritten by a later version.
     fn write_file(&mut self, actor: ActorId, request: &WriteData) -> Result<(), WriteFailure> {
         let Some(write) = &request.write else {
             return Ok(());

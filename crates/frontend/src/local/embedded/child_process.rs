@@ -1,4 +1,5 @@
-//! Supervises one child process: starts it, restarts it whenever it exits, and stops it.
+//! Supervises a daemon that runs as a child of this process: starts it, restarts it whenever it
+//! exits, and stops it.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom};
@@ -143,8 +144,8 @@ impl ChildProcess {
         })
     }
 
-    /// Returns a signal that kills the child to simulate a crash. The child is then restarted as
-    /// usual.
+    /// Returns a handle for simulating a crash. Notifying it kills the child, which is then
+    /// restarted as usual.
     pub(super) fn kill_signal(&self) -> Arc<Notify> {
         Arc::clone(&self.kill_signal)
     }
@@ -169,7 +170,8 @@ impl ChildProcess {
         }
     }
 
-    /// Restarts the child whenever it ends, until `stop` is true. Then asks it to exit, and kills it if it does not.
+    /// Restarts the child whenever it ends, until `stop` is true. Then asks it to exit, and kills
+    /// it if it does not.
     pub(super) async fn supervise(self, mut stop: watch::Receiver<bool>) {
         let ChildProcess {
             spec,
@@ -247,6 +249,7 @@ impl Process {
         let _status = self.child.wait();
     }
 
+    /// Sends SIGTERM. If the process outlives `STOP_TIMEOUT`, dropping `self` kills it.
     async fn terminate(mut self) {
         // Ignore errors: this fails only if the process has already exited.
         let _result = kill_process(Pid::from_child(&self.child), Signal::TERM);

@@ -16,8 +16,8 @@ use super::{Occurrences, Syntax};
 #[derive(Debug, Default)]
 pub(super) struct DiscardedFiles {
     files: Occurrences,
-    /// The suggested patterns. For example, `out/*/*.csv` has the key `(2, "*.csv")`, where 2 is
-    /// the directory depth, and the value `["out", "*"]`.
+    /// The suggested patterns, as a map from (directory depth, file pattern) to directories. For
+    /// example, `out/*/*.csv` is the entry `(2, "*.csv") => ["out", "*"]`.
     patterns: BTreeMap<(usize, String), Vec<String>>,
     /// Whether several tasks write a file with the same name.
     has_same_name: bool,
@@ -96,6 +96,7 @@ impl DiscardedFiles {
                     .split(is_separator)
                     .any(|word| !word.is_empty() && argument_tokens.contains(&word))
         };
+        // If no file name seems to depend on the arguments, other tasks will write the same names.
         self.has_same_name =
             !arguments.is_empty() && !self.files.names.iter().any(|name| varies(name));
         for directory in self

@@ -69,7 +69,8 @@ impl NodeWorkers {
             is_pinned: pinning == Pinning::Always,
             ..NodePlan::new(Vec::from_iter(addresses).join(","), site_name(0))
         };
-        // Use the shared state directory, because `MUSTER_SCRATCH` may be a node-local disk.
+        // All nodes must be able to read the plan, so put it in the user's state directory.
+        // `MUSTER_SCRATCH` would not do, because it may be a node-local disk.
         let base = dirs::state()?.join("nodes");
         let scratch = std::path::absolute(&base)
             .and_then(|absolute| Scratch::create(&absolute, Cleanup::Remove));

@@ -1,5 +1,8 @@
 //! Sends a running master's state to a standby or backup as a stream of `CopyItem`s: first a
 //! snapshot and then, for a standby, each change. All calls block.
+//!
+//! The state consists of the journal, the stored files, the event log and the project's settings.
+//! The running master announces its new journal records and file deletions in `context.feed`.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
@@ -92,6 +95,7 @@ impl Sender<'_> {
             self.items.write(&CopyItem::SnapshotRecord, &record)?;
         }
         self.items.write(&CopyItem::SnapshotEnd(last_record), &[])?;
+        // Let the peer delete the files that the master no longer has.
         for digest in peer_digests.difference(&sent) {
             self.items.write(&CopyItem::Forget(*digest), &[])?;
         }
@@ -183,8 +187,8 @@ impl Sender<'_> {
         Ok(())
     }
 
-    /// Sends a stored file. Returns false if it is missing or damaged; the peer discards a damaged
-    /// file.
+    /// Sends a stored file. Returns false if it is missing or damaged. Damage is only noticed after
+    /// the file has been sent, but the peer discards such a file.
     fn send_file(&mut self, digest: Digest) -> io::Result<bool> {
         let mut file = match self.context.store.open_object(digest) {
             Err(ContentError::Absent { .. }) => return Ok(false),
