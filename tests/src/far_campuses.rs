@@ -1,5 +1,7 @@
 //! Tests federations across emulated wide-area networks, which the scripts in `tests/network` build
 //! from network namespaces. The tests need root.
+//!
+//! The prefix `c11_` refers to guarantee C11 in `docs/reference/guarantees.md`.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
@@ -11,8 +13,9 @@ use crate::daemon::Daemon;
 use crate::fixture::{Fixture, Running};
 use crate::wait::{LONG, SOON, until_true};
 
-/// Two campus networks behind NAT, 40 ms and 120 ms from the master. The first can block UDP, and
-/// the second has only an HTTP proxy. `tests/network/campuses.py` creates them.
+/// Two campus networks behind NAT, 40 ms and 120 ms from the master's network, `home`. Campus `one`
+/// can block UDP, and campus `two` has only an HTTP proxy. `tests/network/campuses.py` creates them
+/// and runs until its standard input is closed.
 struct Campuses {
     /// The second byte of the IP addresses, which also appears in the namespace names. It is
     /// derived from the process ID.
@@ -27,7 +30,7 @@ impl Campuses {
         if !require_root("creating networks") {
             return None;
         }
-        // An odd number from 101 to 219, because the networks also use the next number.
+        // An odd number from 101 to 219, because the networks also use `subnet + 1`.
         let subnet = 101 + std::process::id() % 60 * 2;
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/network/campuses.py");
         let mut script = Command::new("python3")
@@ -186,8 +189,8 @@ fn c11_documented_commands_build_and_maintain_a_federation() {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/network/book.py");
     let is_long = std::env::var("MUSTER_SOAK").is_ok_and(|name| name == "campuses");
 
-    // Seed 159 adds members first and removes a site last, so that the other steps run on the full
-    // federation.
+    // The seed determines the order of the scenario's steps. Seed 159 adds members first and
+    // removes a site last, so that the other steps run on the full federation.
     for seed in if is_long { 1..=10 } else { 159..=159 } {
         let status = Command::new("unshare")
             .args(["--mount", "python3", "-B", script])

@@ -19,8 +19,8 @@ fn no_more_tasks_run_at_once_than_an_array_allows() {
     let mut master = Daemon::master(&fixture, "p");
     let address = master.address();
     let _worker = Daemon::worker(&fixture, "w1", &address, 8);
-    // Each task locks one of two directories and fails if both are taken, so a third concurrent
-    // task would fail.
+    // `%2` allows two tasks at once. Each task locks one of two directories and fails if both are
+    // taken, so a third concurrent task would fail.
     let text = "$MUSTER submit --wait --in-place --master $MASTER --array 1-12%2 \
         'mkdir a 2> /dev/null && d=a || { mkdir b && d=b; } || exit; sleep 0.05; rmdir $d; echo {}' | tail -n +2 | sort -n";
     let result = run(&fixture, &address, text).ended_with(0);
@@ -98,8 +98,8 @@ fn failed_tasks_are_listed_after_a_crash_and_retried_once() {
         $MUSTER wait last --master $MASTER 2> /dev/null; echo $?
         $MUSTER wait last --master $MASTER; echo $?
         $MUSTER wait --master $MASTER; echo $?";
-    // Tasks 2 and 4 fail, so `wait last` exits with status 1 both times. A plain `wait` then has no
-    // undelivered task, and exits with status 0.
+    // The submit prints `1-4`. Tasks 2 and 4 fail, so `wait last` exits with status 1 both times. A
+    // plain `wait` covers only results that nobody has collected yet, so it exits with status 0.
     assert_eq!(run(&fixture, &address, text).stdout, "1-4\n1\n1\n0\n");
     // Replace the worker, so that the test need not wait for it to notice the master's restart.
     drop(worker);
@@ -158,8 +158,8 @@ fn failed_tasks_run_again_with_the_files_that_the_master_has_kept() {
         $MUSTER status --master $MASTER --tasks state=failed --csv | tail -n +2 | cut -d, -f 1,11,13";
     let result = run(&fixture, &address, text);
     // The submits print `1` and `2-3`. Task 1 is retried as task 4 and writes `one`, which leaves
-    // two failures. They are retried as `5-6`, and print 2 and 3. `explain` still shows 3 failures.
-    // The CSV rows give each failed task, its category and its retry.
+    // two failures. They are retried as `5-6`, and print 2 and 3. `explain` still shows the
+    // original 3 failures. The CSV rows give each failed task, its category and its retry.
     let expected = "1\n2-3\n4\none\n\"failed\":2\n5-6\n2\n3\n3\n1,fold,4\n2,sh,5\n3,sh,6\n";
     assert_eq!(result.stdout.replace('\r', ""), expected, "{result:?}");
 }

@@ -1,6 +1,6 @@
-//! Timers that expire catalog items, such as a project's registration, unless their owner renews
-//! their lease. The Raft leader times each lease from the last renewal that it applied, and then
-//! proposes an `Expire` command.
+//! Expires catalog items whose lease is not renewed in time, such as a project's registration. The
+//! Raft leader restarts an item's timer whenever it applies a renewal. If the timer fires, the
+//! leader proposes an `Expire` command.
 //!
 //! A renewal can race with the timer, so `Expire` carries the item's renewal count. For example,
 //! the timer fires at count 7, but a renewal reaches the log first and raises the count to 8. The

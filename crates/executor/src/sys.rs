@@ -42,6 +42,7 @@ pub(super) unsafe fn fork_process(confinement: Confinement) -> io::Result<Fork> 
 }
 
 /// Gives this process its own mount namespace. Mounts propagate into it, but not out of it.
+/// Returns whether and how the process can now create mounts.
 pub(super) fn enter_mount_namespace(confinement: Confinement) -> Mounts {
     let mounts = match confinement {
         Confinement::MountNamespace => Mounts::Root,
@@ -112,15 +113,17 @@ pub(super) struct ProcessSettings<'a> {
     pub limits: &'a [(u8, u64, u64)],
     /// A ruleset from [`create_signal_scope`] to apply to the process.
     pub signal_scope: Option<BorrowedFd<'a>>,
+    /// Limits on the files that the process may access.
     pub restriction: Option<&'a Restriction>,
 }
 
-/// Starts a program in a new process group, with no signals blocked. It inherits this process's
-/// standard streams and all descriptors without close-on-exec.
+/// Starts a program in a new process group, with no signals blocked. It inherits all descriptors
+/// without close-on-exec, and the standard streams that `settings` does not replace.
 ///
 /// As with `vfork`, the child shares this process's memory until it calls `execve`, and this
-/// process is suspended meanwhile. Measured with two supervisors, this starts 20 % more tiny
-/// programs than `posix_spawn`, which resets 64 signals one by one and maps a new stack each time.
+/// process is suspended meanwhile. This is faster than `posix_spawn`, which resets 64 signals one
+/// by one and maps a new stack each time. In a benchmark with two spawning processes, it started
+/// 20 % more tiny programs.
 ///
 /// # Safety
 /// `program` must point to a NUL-terminated string. `argv` and `environment` must be
@@ -185,9 +188,9 @@ struct ExecArgs {
 
 extern "C" fn exec_child(args: *mut libc::c_void) -> i32 {
     let args = args.cast::<ExecArgs>();
-    // SAFETY: `spawn_program` is suspended and keeps `args` and its pointers valid. Apart from
-    // `apply`, this code only makes system calls, because it shares the parent's memory and
-    // thread-local storage.
+    // SAFETY: `spawn_program` is suspended and keeps `args` and its pointers valid. This code
+    // shares the parent's memory and thread-local storage, so it only makes system calls. The
+    // exception is `Restriction::apply` below.
     unsafe {
         let mut empty_mask = MaybeUninit::uninit();
         libc::sigemptyset(empty_mask.as_mut_ptr());

@@ -2,10 +2,12 @@
 //!
 //! The longer handlers are in `links::parents`, `links::children`, `attempts::results` and
 //! `files::fetches`. Work that can be batched across inputs is deferred to the next tick (see
-//! `turn`).
+//! the module `turn`).
 //!
 //! A *pool* starts workers, as batch jobs or over ssh. It decides how many from the *demand*, a
-//! summary of the waiting tasks. The `meter_*` calls record core time for usage accounting.
+//! summary of the waiting tasks.
+//!
+//! The `meter_*` calls record core time for usage accounting.
 
 use muster_proto::machine::{Input, Output, Relation, StoreEvent};
 use muster_proto::wire::{
@@ -196,8 +198,9 @@ impl Foreman {
                 .find_data(links, journal, policy, link, find, out),
             Frame::ReadOutput(read) => self.read_output(link, read, out),
             Frame::ReadOutputReply(reply) => {
-                // A foreman from an older release cannot write files, and answers a write request
-                // with this frame. Fail any pending write that has this request number (`ask`).
+                // This frame normally answers `ReadOutput`. But a foreman of an older release,
+                // which cannot write files, also sends it in reply to a write request. So fail any
+                // pending write that has this request number (`ask`).
                 let (ask, result) = (reply.ask, Err(WriteFailure::NotWritable));
                 self.writes
                     .answer(cache, Some(link), DataWritten { ask, result }, out);
@@ -219,6 +222,7 @@ impl Foreman {
                     out.push(Output::Local(LocalRequest::DataPaths(paths.files)));
                 }
             }
+            // No other frame is valid here, so close the link.
             Frame::Hello(_)
             | Frame::Addresses(_)
             | Frame::RaiseEpoch(_)

@@ -9,7 +9,8 @@ use muster_transport::clock::Clock;
 /// Applies `work` to all items, and returns the results in order.
 ///
 /// Runs sequentially until an item is slow and has blocked on IO. If the work is slow only because
-/// the CPUs are busy, threads would make it slower.
+/// the CPUs are busy, threads would make it slower. After a few chunks in parallel, a single item
+/// is timed again, to see whether the file system is still slow.
 pub(crate) fn map<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
     if items.len() <= 2 {
         return items.iter().map(work).collect();
@@ -25,7 +26,7 @@ pub(crate) fn map<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) 
             // chunk, because threads that are busy now may be free for the next chunk.
             for chunk in items[results.len()..]
                 .chunks(4 * THREADS)
-                .take(CHUNKS_PER_WAIT)
+                .take(CHUNKS_BETWEEN_TIMINGS)
             {
                 results.extend(in_parallel(chunk, THREADS, &work));
             }
@@ -53,7 +54,7 @@ pub(crate) fn map_owned<T: Send, R: Send>(items: Vec<T>, work: impl Fn(T) -> R +
         .collect()
 }
 
-/// Returns how often this thread has blocked (its voluntary context switches).
+/// Returns how often this thread has had to wait (its voluntary context switches).
 fn count_waits() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/thread-self/status").ok()?;
     status
@@ -64,9 +65,8 @@ fn count_waits() -> Option<u64> {
         .ok()
 }
 
-/// How many chunks run in parallel before a single item is timed again to see whether the disk is
-/// still slow.
-const CHUNKS_PER_WAIT: usize = 4;
+/// How many chunks run in parallel before a single item is timed again.
+const CHUNKS_BETWEEN_TIMINGS: usize = 4;
 /// The time in microseconds above which an item counts as slow: about one round trip to a nearby
 /// file server.
 const SLOW_ITEM_THRESHOLD: Span = Span(300);

@@ -1,9 +1,10 @@
 //! Proposes a batch job for a group of waiting tasks, or explains why the pool cannot serve them.
 //!
-//! The pool does not know the cluster's limits, so it learns them from refusals. For example, if a
-//! job with memory for 16 tasks is refused, the pool tries one for 8 tasks. `Pool::request_holds`
-//! stores each refused request with the back-off before it is tried again. `Pool::hold` is the
-//! back-off of the whole pool.
+//! The pool does not know the cluster's limits, so it learns them when the batch system refuses a
+//! job. For example, if a job with memory for 16 tasks is refused, the pool tries one for 8 tasks.
+//!
+//! A refused request is put on *hold*: it is not tried again until a back-off has passed.
+//! `Pool::request_holds` lists these requests, and `Pool::hold` holds back the whole pool.
 //!
 //! The messages in this file are shown after the pool's name, so "it" in a message is the pool.
 
@@ -99,8 +100,8 @@ impl Pool {
         for other in waiting {
             let is_same_class =
                 other.size().step() == size_class && other.with_size(tasks.size()).is_like(tasks);
-            // Also size the job for tasks that only need more memory. They will run in it anyway,
-            // and would otherwise leave its cores idle.
+            // Also size the job for tasks that only need more memory. For example, a job for eight
+            // 1 GB tasks also accepts 4 GB tasks, but runs only two at once and leaves cores idle.
             let shares_job = other.count >= concurrency
                 && concurrency > 1
                 && definition.serves(other)
@@ -333,8 +334,8 @@ fn check_fit(tasks: &WaitingTasks, worker: &WorkerLimits) -> Result<(), String> 
     })
 }
 
-/// A refused time limit also rules out all longer limits. This is how long that lasts after the
-/// refusal's back-off has ended.
+/// How long the pool still avoids a refused time limit, and all longer limits, after the refusal's
+/// back-off has ended.
 const TIME_REFUSAL_MS: u64 = 3_600_000;
 /// Number of successively halved request sizes to try before falling back to a single task's size.
 const HALVINGS_MAX: usize = 4;

@@ -7,6 +7,9 @@
 //! and every name must refer to something. `scenarios/README.md` documents each key; [`SHIPPED`]
 //! contains the built-in scenarios.
 //!
+//! Work is either generated or read from a *job list*, a table with one row ("job") per task. These
+//! rows are unrelated to the batch jobs in which a pool runs its workers.
+//!
 //! Scenarios are simulated by the `run` module. This module does no file IO: the caller supplies
 //! file contents.
 
@@ -70,7 +73,8 @@ pub struct Scenario {
     pub events: Vec<EventSpec>,
     /// The properties of the hosts' disks.
     pub disk: DiskSpec,
-    /// The CPU and disk costs of masters and foremen. If `None`, only `task_cost` is charged.
+    /// The CPU and disk costs of masters and foremen. If `None`, they are charged only the
+    /// `task_cost` of their `MasterSpec` or `SiteSpec`.
     pub costs: Option<Costs>,
     /// Whether workers at the same site fetch large files from each other.
     pub has_peer_transfers: bool,
@@ -128,7 +132,7 @@ impl Scenario {
             .collect()
     }
 
-    /// Returns the variants defined in a scenario, in order: their names and overrides.
+    /// Returns a scenario's variants, in order. A variant is a named set of overrides.
     ///
     /// # Errors
     /// Fails if the text is not TOML, or `variants` are not tables of overrides. Overrides are
@@ -168,7 +172,7 @@ pub struct WorkSpec {
     pub tasks: u64,
     /// When the tasks are submitted, from the start of the simulation.
     pub at: Duration,
-    /// A name for similar tasks. Stragglers are detected by comparing run times within a category.
+    /// A name for similar tasks. A *straggler* runs much longer than the others in its category.
     pub category: String,
     /// Whole cores per task.
     pub cores: u32,
@@ -182,8 +186,7 @@ pub struct WorkSpec {
     pub memory: Bytes,
     /// The run time on a machine of speed 1; the same for every attempt of a task.
     pub run_time: Dist,
-    /// The job list, if there is one: a table with one row ("job") per task. A row's settings
-    /// override the other fields.
+    /// The job list, if there is one. A row's settings override the other fields.
     pub jobs: Option<Arc<JobList>>,
     /// The probability that a run fails, between 0 and 1.
     pub failure_probability: f64,
@@ -373,8 +376,8 @@ pub struct OutageSpec {
 /// The options of a pool that starts workers on demand, and the failure rates of its batch system.
 #[derive(Clone, Copy, Debug)]
 pub struct OnDemandSpec {
-    /// Whether each job requests what the waiting tasks need. The pool's cores, memory and GPUs are
-    /// then the limits of a job.
+    /// Whether each batch job requests what the waiting tasks need. The pool's cores, memory and
+    /// GPUs are then the limits of a job.
     pub sizes_jobs: bool,
     pub min_workers: u32,
     /// The maximum number of workers, including queued workers.
@@ -521,7 +524,7 @@ impl SiteSpec {
 }
 
 impl PoolSpec {
-    /// Returns the resources of a worker, or of the largest job if the pool sizes its jobs.
+    /// Returns the resources of a worker, or of the largest batch job if the pool sizes its jobs.
     pub fn shape(&self) -> Resources {
         Resources {
             cores_milli: self.cores * 1_000,

@@ -66,6 +66,8 @@ struct Args {
 
 pub async fn srun(argv: &[String]) -> Result<u8> {
     let args: Args = crate::parse(argv)?;
+    // A step has the same options as a job, so both are an `SbatchJob`. The allocation is the
+    // enclosing job, whose resources the step uses.
     let mut step = args.options.job(&args.command[0])?;
     let mut allocation: Allocation = match env::var(allocation::VARIABLE) {
         Ok(allocation) => serde_json::from_str(&allocation)?,
@@ -95,8 +97,8 @@ pub async fn srun(argv: &[String]) -> Result<u8> {
         env::set_current_dir(os_string(directory))
             .with_context(|| format!("--chdir {directory}"))?;
     }
-    // An empty spool directory name means that this is not an `sbatch` job. The job number is then
-    // still the placeholder 0, so use the Muster task's ID.
+    // Only an `sbatch` job has a spool directory, which holds its records. Any other job still has
+    // the placeholder number 0, so use the Muster task's ID.
     if job.spool.is_empty() {
         allocation.number = env::var("MUSTER_TASK_ID")?.parse()?;
     }
@@ -289,6 +291,7 @@ fn task_variables(
         variables.retain(|name, _| !name.starts_with("SLURM"));
     }
     variables.extend(allocation.variables()?);
+    // Each entry lists variables that get the same value, without their `SLURM_` prefix.
     let step_variables = [
         ("STEP_ID STEPID", task.step),
         ("PROCID LOCALID", task.rank),

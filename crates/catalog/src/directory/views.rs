@@ -1,4 +1,7 @@
-//! Read-only directory queries: single items, paginated listings, and the changes since a revision.
+//! Read-only queries of the directory, the catalog's key-value store: single items, paginated
+//! listings, and the changes since a revision.
+//!
+//! Each page carries the caller's `age`, which tells the client how stale the page may be.
 
 use std::ops::Bound;
 
@@ -26,7 +29,7 @@ impl Directory {
     }
 
     /// Returns one page of the matching items, sorted by name and starting after the name `after`.
-    /// `age` tells the client how stale the page may be. Costs O(items of the kind).
+    /// Costs O(items of `filter.kind`).
     pub fn list(&self, filter: &Filter, after: Option<&str>, limit: u32, age: Span) -> ItemPage {
         let key = |name: &str| Key {
             kind: filter.kind,
@@ -80,6 +83,7 @@ impl Directory {
         since: Revision,
         filter: &Filter,
     ) -> Result<(Vec<Change>, Revision), Revision> {
+        // Each revision is exactly one change, and `self.changes` keeps the most recent ones.
         let kept_count = self.changes.len() as u64;
         let oldest = Revision(self.revision.0 - kept_count);
         if since < oldest {

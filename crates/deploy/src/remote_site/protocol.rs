@@ -20,8 +20,8 @@ pub enum Request {
     /// Validates the options, and opens the ports of a new catalog replica or standby master for a
     /// reachability test. Returns `Vec<Listening>`.
     Check(Wanted),
-    /// Joins with the given `(SITE/ROLE, token)` pairs and starts all services. Returns
-    /// `Vec<Step>`.
+    /// Joins the federation with the given `(SITE/ROLE, invitation token)` pairs, and starts all
+    /// services. Returns `Vec<Step>`, a report of what was done.
     SetUp(Wanted, Vec<(String, String)>),
     /// Lists the site's standby masters. Returns `Vec<Standby>`.
     ListStandbys,
@@ -36,7 +36,7 @@ pub enum Request {
     Repair(CurrentAddresses),
 }
 
-/// The addresses at which a site without a tunnel can reach the federation now.
+/// The addresses at which a site without an ssh tunnel can reach the federation now.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct CurrentAddresses {
     pub federation: String,

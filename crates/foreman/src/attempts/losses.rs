@@ -17,8 +17,8 @@ use crate::reserves::is_kept_at_site;
 /// Corrects the cause of loss that a child reported, using what only the foreman knows.
 pub(crate) fn cause_of_loss(leases: &SiteLeases, key: TaskKey, loss: Loss) -> Loss {
     // `NotStaged` means that the child could not get the task's files. If the foreman itself
-    // dropped the inputs because its disk was full, count the loss as an eviction, so that neither
-    // the task nor the child is blamed.
+    // dropped the inputs because its disk was full, report `Evicted`, as if the worker had been
+    // preempted. That cause blames neither the task nor the child.
     let has_dropped_inputs = leases
         .by_task
         .get(&key)
@@ -34,8 +34,8 @@ pub(crate) fn cause_of_loss(leases: &SiteLeases, key: TaskKey, loss: Loss) -> Lo
     if is_aborted { Loss::FastAbort } else { loss }
 }
 
-/// Handles the loss of a leased attempt. If the host is at fault rather than the task, another
-/// child of the site retries the attempt. Otherwise the parent decides.
+/// Handles the loss of a leased attempt. If `child` refused the task, or its host is faulty or has
+/// a full disk, another child retries the attempt. Otherwise the lease goes back to the parent.
 pub(crate) fn retry_or_return(
     leases: &mut SiteLeases,
     cache: &mut Cache,
@@ -84,8 +84,8 @@ pub(crate) fn retry_or_return(
     }
 }
 
-/// Gives up the lease of a task that `child` turns out not to hold, and any result of the task that
-/// was still being downloaded over an earlier connection.
+/// Gives up a task that the foreman lists as held by `child`, but that the child no longer has.
+/// Ends the lease, and drops any result that was still being downloaded over an earlier connection.
 pub(crate) fn give_up_held(
     leases: &mut SiteLeases,
     cache: &mut Cache,

@@ -1,5 +1,5 @@
-//! Updates the leases that wait for an input file when its download from a parent begins, completes
-//! or fails.
+//! Handles the start, completion or failure of an input file's download, by updating the leases
+//! that wait for the file. A lease is a task that a parent has assigned to this site.
 //!
 //! A file can be *streamed*: passed on to children while the foreman is still downloading it. A
 //! task may therefore be assigned to a child before its inputs are complete.
@@ -116,8 +116,8 @@ pub(crate) fn fail_input(
         return;
     };
     let (attempt_no, name) = (lease.attempt_no, task.input_name(digest));
-    // A missing file fails the task, unless the task was leased before its predecessors finished.
-    // In that case the master may simply not have received the predecessors' outputs yet.
+    // A missing file fails the task, unless the task was leased *ahead*, before the tasks that it
+    // depends on had finished. The master may simply not have received their outputs yet.
     let is_permanent = result == FetchResult::Absent && !lease.is_ahead();
     leases.sched.forget(key);
     match name {

@@ -1,5 +1,8 @@
-//! Staging: fetching a lease's inputs into the site's cache. While the disk is full, a lease is
-//! *parked* instead, which means that it waits in a queue without requesting its inputs.
+//! Staging: fetching the inputs of a lease (a task assigned to this site) into the site's cache.
+//!
+//! Once the disk has been full, `leases.admission` limits the total size of the requested inputs. A
+//! new lease is then *parked*: it waits without requesting its inputs, until they fit within the
+//! limit and the lease is *admitted*.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +16,7 @@ use crate::files::full_disk::DiskPressure;
 use crate::links::parent_links::ParentLinks;
 use crate::links::site_links::SiteLinks;
 
-/// Requests the inputs of a new lease, or parks it while the disk is full.
+/// Requests the inputs of a new lease, or parks it if they do not fit yet.
 pub(crate) fn stage_or_park(
     leases: &mut SiteLeases,
     cache: &mut Cache,
@@ -60,7 +63,7 @@ pub(crate) fn admit_parked(
     }
 }
 
-/// Requests the inputs of a lease, and enqueues the lease if no input is missing.
+/// Requests the inputs of a lease, and queues the lease for a worker if no input is missing.
 pub(crate) fn stage(
     leases: &mut SiteLeases,
     cache: &mut Cache,
@@ -83,7 +86,7 @@ pub(crate) fn stage(
 }
 
 /// Parks every staging lease except the first, so that one task gets all the remaining space. Also
-/// gives back the leases that wait for predecessors. Called when the disk is full.
+/// gives back the leases that wait for other tasks. Called when the disk is full.
 pub(crate) fn park_all_but_first(
     leases: &mut SiteLeases,
     cache: &mut Cache,

@@ -1,6 +1,6 @@
 //! Restarts tasks that lose their worker or are interrupted while their master is disconnected.
-//! Such a task is added as an *entry* to the master's reserve, the set of tasks that the site may
-//! start on its own.
+//! Such a task is added as an *entry* to the site's *reserve* for that master, the set of tasks
+//! that the site may start on its own.
 //!
 //! A *run* is one execution of a task on a worker. Only the master can create attempts, so a
 //! restart at the site is another run of the same attempt.
@@ -54,8 +54,8 @@ pub(crate) fn is_kept_at_site(
 }
 
 impl Foreman {
-    /// Requeues the tasks whose runs were lost or interrupted, if the master disconnected before it
-    /// confirmed the report. The master may never have received that report.
+    /// Requeues lost or interrupted tasks that their master may not know about. The site reports
+    /// each such run, but if the master disconnects before confirming, the report may be lost.
     pub(crate) fn restart_lost(&mut self, out: &mut Vec<Effect>) {
         for (key, lease, end) in std::mem::take(&mut self.leases.unconfirmed_ends) {
             let attempt = AttemptId {
@@ -239,10 +239,9 @@ impl Foreman {
         // Keep the checkpoint with more progress, and unpin the files of the other one.
         let mut superseded_run = Some(Arc::clone(run_result));
         let earlier = self.stored_reserves().saved.get(&attempt);
-        // Compare with the `SavedRun`, not with the entry's checkpoint. They are journaled
-        // separately, so after a crash the entry may have this checkpoint while the `SavedRun` does
-        // not. Comparing with the entry would then show no progress, and the run would never be
-        // saved.
+        // Do not test `gained_time` here, which compares with the entry. The entry is journaled
+        // before the `SavedRun`, so after a crash only the entry may have this checkpoint.
+        // `gained_time` is then zero, although the run must still be saved.
         if saved_time(run_result) > earlier.map_or(Span::ZERO, |earlier| saved_time(&earlier.ran)) {
             let unreported_time =
                 earlier.map_or(gained_time, |earlier| earlier.unreported_time + gained_time);

@@ -5,8 +5,9 @@
 //! matched across runs by their *identity*, a digest of the command and its file names. A
 //! *fingerprint* is a digest that shows whether a file has changed.
 //!
-//! Within a run, a `read_at` value of type `Option<FileTime>` identifies a submit. It is `None` for
-//! the first submit. For a retry, it is the time at which the retry read the input files again.
+//! A run sends tasks to the master once at its start and once for each retry. These *submits* are
+//! told apart by `read_at`. It is `None` for the first submit. For a retry, it is the time at which
+//! the retry read the input files again.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::path::{Path, PathBuf};
@@ -31,7 +32,8 @@ pub struct EarlierRuns {
     pub tasks: BTreeMap<u64, TaskHistory>,
     /// The listings of the input directories.
     pub directories: Directories,
-    /// All task numbers that occur in the runs.
+    /// All task numbers that occur in the runs. A task's number is its position in its run, unlike
+    /// its id, which the master assigns.
     pub numbers: HashSet<u64>,
     /// Whether the latest task with each command line succeeded, keyed by the command line's
     /// digest.
@@ -116,7 +118,7 @@ struct ReplayState {
     /// Maps each task number to the id of the original task. A retry keeps the number but gets a
     /// new id.
     first_task_ids: HashMap<u64, TaskId>,
-    /// The shared files of an earlier run of the same command that was killed.
+    /// If an earlier run of this command was killed: the inputs that all of its tasks shared.
     shared_inputs_before_kill: Option<InputsByPath>,
 }
 
@@ -173,8 +175,8 @@ impl EarlierRuns {
         record.read_entries(&mut |entry| self.add_entry(run, entry, &mut replay))?;
         // A task that was started again may have overwritten its earlier outputs, so its earlier
         // outcome is no longer valid. A killed command could not record which tasks its local
-        // workers had started. With 4 worker slots, assume that the first 4 unfinished tasks had
-        // started.
+        // workers had started, so assume that each slot had started one. For example, with 4 slots,
+        // the first 4 unfinished tasks lose their earlier outcomes.
         let is_open = |identity: &&u64| self.tasks[*identity].open.is_some();
         let started = replay
             .submit_order
@@ -275,7 +277,8 @@ impl EarlierRuns {
             .first_unfinished
             .take()
             .filter(|first| first.run != run && self.runs[run].start.is_in_place);
-        // If an earlier run was killed during this task, collect the task's inputs at that time.
+        // If an earlier run was killed during this task, collect the task's inputs at that time. If
+        // it is the command's only task (`is_single`), the shared inputs are its own too.
         let inputs_before_kill = killed_submit.and_then(|killed_submit| {
             let mut files = killed_submit.planned.files.clone()?;
             let shared = self.runs[killed_submit.run]
@@ -287,8 +290,8 @@ impl EarlierRuns {
                 .extend(shared.iter().flat_map(|shared| shared.inputs.clone()));
             Some(InputsByPath::of(&files))
         });
-        // An earlier entry of this run still had outputs to write (`kept`). Carry over the files
-        // that it did write.
+        // A task gets a second entry in the same run if its first delivery left some outputs
+        // unwritten (`kept`). Carry over the files that the first delivery did write.
         if let Some((first_delivery, _)) = task
             .end
             .take()

@@ -1,7 +1,8 @@
-//! Keeps site outputs (files that stay at the site that produced them) from filling a site's disk
-//! permanently (X11 in `docs/reference/guarantees.md`). Moves them to the master when the disk is
-//! full. Also *frees* the outputs that the master has no record of, which means that it allows the
-//! site to delete them.
+//! Keeps outputs from filling a site's disk permanently (X11 in `docs/reference/guarantees.md`).
+//!
+//! A *site output* stays at the site that produced it. The site may not delete the file until the
+//! master *frees* it. When a site's disk is full, the master downloads some of these outputs and
+//! then frees them. It also frees the outputs of which it has no record.
 
 use std::collections::BTreeMap;
 
@@ -42,7 +43,7 @@ impl FullSites {
     /// the master's `space`. Does nothing while a move from that site is in progress.
     ///
     /// Also frees files that the site has copied from its *data directories*, the local storage
-    /// from which its tasks may read inputs. Returns whether there were any.
+    /// from which its tasks may read inputs. Returns whether any such copy was freed.
     pub(super) fn free_space_at(
         &mut self,
         state: &DurableState,
@@ -101,6 +102,7 @@ impl FullSites {
             .get(&digest)
             .and_then(|output| sites.children.find(&output.holder));
         if let Some((file, (child, link))) = stored.zip(holder) {
+            // Record the master itself as the file's new holder.
             let master_peer = Peer {
                 role: Role::Master,
                 site: "home".to_owned(),

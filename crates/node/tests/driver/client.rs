@@ -73,12 +73,12 @@ async fn interrupted_submit_is_resent_with_the_same_sequence() {
     let (link, ..) = master.expect_link_up().await;
     let shared_template = template();
     let crash = async {
-        let first = expect_submit(&mut master, link).await;
+        let original = expect_submit(&mut master, link).await;
         let mut master = restart(&world, master).await;
         let (link, ..) = master.expect_link_up().await;
-        let second = expect_submit(&mut master, link).await;
-        assert_eq!(first, second);
-        reply_to_submit(&master, link, second.sequence, Ok((TaskId(5), 1))).await;
+        let resent = expect_submit(&mut master, link).await;
+        assert_eq!(original, resent);
+        reply_to_submit(&master, link, resent.sequence, Ok((TaskId(5), 1))).await;
         master
     };
     let (ranges, _master) = tokio::join!(client.submit(&shared_template, vec![task(1)]), crash);
@@ -109,7 +109,8 @@ async fn outcome_is_delivered_once_across_master_restarts() {
         .expect("the acknowledgement is sent");
     assert_eq!(expect_delivered(&mut master, link).await, [TaskId(1)]);
 
-    // The master lost the last acknowledgement, and sends all outcomes again.
+    // The master lost the acknowledgement of task 1, and sends all outcomes again. The client
+    // passes on only task 3, because it has already passed on tasks 1 and 2.
     let mut master = restart(&world, master).await;
     let (link, ..) = master.expect_link_up().await;
     expect_watch(&mut master, link, &all).await;
@@ -121,13 +122,13 @@ async fn outcome_is_delivered_once_across_master_restarts() {
         "the client acknowledges task 1 again"
     );
 
-    let replaced = client.watch(vec![]).await.expect("a watch");
+    let new_stream = client.watch(vec![]).await.expect("a watch");
     expect_watch(&mut master, link, &[]).await;
     assert!(
         matches!(outcome_stream.next().await, Ok(None)),
         "a new watch ends the previous outcome stream"
     );
-    drop(replaced);
+    drop(new_stream);
 }
 
 #[tokio::test]
@@ -167,6 +168,7 @@ async fn concurrent_requests_get_their_replies() {
         client.explain(ExplainSubject::Task(TaskId(4))),
         serve
     );
+    // The scripted master replies with the number of ranges, not the number of tasks.
     assert_eq!(cancelled.expect("an answer"), 2);
     assert_eq!(status.expect("an answer").epoch, 7);
     assert_eq!(history.expect("an answer"), ["Task(TaskId(4))"]);

@@ -11,7 +11,8 @@ use crate::wire::RetryTasks;
 /// Retries tasks like [`RetryTasks`], but changes the options of some tasks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RetryChanged {
-    /// Each task, with its new number if the user has already resubmitted it.
+    /// The tasks to retry. A retry runs under a new task number. The second value is that number if
+    /// the client has already submitted the retry itself.
     pub tasks: Vec<(TaskId, Option<TaskId>)>,
     /// The subset of `tasks` to which the changes apply.
     pub changed: Vec<TaskId>,

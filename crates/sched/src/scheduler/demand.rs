@@ -20,8 +20,8 @@ use super::service_order::{Rank, Turn};
 use super::{ChildId, ChildKind, Scheduler};
 
 impl Scheduler {
-    /// Returns the tasks that wait for a slot, grouped by their requirements. A class with a limit
-    /// contributes only as many tasks as the limit permits.
+    /// Returns the tasks that wait for a slot, grouped by their requirements. If a class has a
+    /// concurrency limit, it contributes only as many tasks as may still start.
     ///
     /// `child` is the foreman whose pools are asking, or `None` for this process's own pools. Tasks
     /// that are stuck at other sites (see `overdue`) count as waiting.
@@ -68,7 +68,7 @@ impl Scheduler {
         BTreeMap::from_iter(described).into_values().collect()
     }
 
-    /// Summarises a step's classes in a few entries.
+    /// Summarises a step's classes in a few entries, each with its rank in the scheduling order.
     ///
     /// The class that needs the fewest cores gets its own entry, because a pool's workers may be
     /// too small for the other classes. The same goes for memory, disk and time. The other classes
@@ -115,6 +115,7 @@ impl Scheduler {
             .collect()
     }
 
+    /// Describes the tasks that are stuck at other sites, with one entry per class.
     fn describe_overdue(&self, child: Option<ChildId>) -> impl Iterator<Item = WaitingTasks> {
         let mut by_class: BTreeMap<u32, WaitingTasks> = BTreeMap::new();
         for task in self.overdue_for_pools(child) {
@@ -224,8 +225,8 @@ impl Scheduler {
             .then(|| self.describe_class(task.class))
     }
 
-    /// Adds two facts to `limits`: the worker's lifetime, and the `--in-place` directories that the
-    /// worker could not find.
+    /// Completes `limits`, which describes what a worker can run. Adds the worker's lifetime, and
+    /// the `--in-place` directories that the worker could not find (`unseen_places`).
     pub fn complete_limits(&self, worker: ChildId, limits: &mut WorkerLimits) {
         let Some(child) = self
             .children

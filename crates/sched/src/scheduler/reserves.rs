@@ -31,7 +31,7 @@ pub enum ReserveHint {
     Anywhere,
     /// This site has the task's inputs.
     InputsAt(ChildId),
-    /// A disconnected site may be running the task.
+    /// The task goes last, because a disconnected site may be running it.
     Last,
 }
 
@@ -45,7 +45,8 @@ pub(super) struct ReservedTasks {
     unreserved: Vec<TaskKey>,
 }
 
-/// A task whose inputs are at a site.
+/// A task whose inputs are already at the site `child`. The field order sorts each site's tasks by
+/// step, and then by queue position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct StagedTask {
     child: ChildId,
@@ -185,9 +186,9 @@ impl Scheduler {
         (current_slots.into(), pool_slots.min(slots_max))
     }
 
-    /// Returns the expected run time of a class at a site. The site's speed is computed from
-    /// long-term means, because a noisy estimate would keep moving tasks and their inputs between
-    /// reserves.
+    /// Returns the expected run time of a class at a site: the recent run time across all sites,
+    /// scaled by this site's relative speed. The speed is computed from long-term means, because a
+    /// noisy estimate would keep moving tasks and their inputs between reserves.
     pub fn reserve_run_time(&self, class: ClassId, child: ChildId) -> Option<Span> {
         let category = self.classes.get(class.0).category;
         let everywhere = &self.categories.get(category).run_times;
@@ -208,7 +209,8 @@ impl Scheduler {
     /// Returns a task from `child`'s own reserve, if that task should be leased next.
     ///
     /// `first` is the head of the queue. `suited` is a task that the caller has already picked as a
-    /// better match for this child, if any.
+    /// better match for this child, if any. That choice stands if `suited` shares a large input
+    /// with other tasks.
     pub(super) fn own_reserved_task(
         &mut self,
         first: u32,
@@ -257,6 +259,8 @@ impl Scheduler {
         if position - self.tasks.position(first) <= tasks_per_round.into() {
             return true;
         }
+        // The difference of the positions is only an upper bound. Count the tasks that really wait
+        // before `position`, in this class and in the classes that follow it.
         let followers = self
             .rank(class)
             .into_iter()

@@ -1,6 +1,8 @@
-//! Checks that masters and foremen assign no tasks against an operator's orders: during a drain
-//! window (a period in which a host or site must get no tasks), against a site's rules, or after
-//! SIGTERM.
+//! Checks that masters and foremen obey their operators. They must not assign a task:
+//!
+//! - to a host or site during its drain window, a period in which it must get no tasks;
+//! - against a site's rules, for example while the site is closed;
+//! - after they have received SIGTERM.
 
 use std::collections::BTreeMap;
 
@@ -133,6 +135,8 @@ impl RuleChecker {
         }
     }
 
+    /// Returns why `parent` was not allowed to send `assign` to `child`, if it was not. The text
+    /// completes the sentence "`parent` gives `child` a task, although ...".
     fn find_violation(
         &self,
         facts: Facts<'_>,
@@ -167,7 +171,7 @@ impl RuleChecker {
         let is_project_refused = served
             .zip(project)
             .is_some_and(|(served, name)| !(served.allows)(name));
-        let breaches = [
+        let violations = [
             (is_project_refused, "its site does not serve the project"),
             (
                 self.sigterm_at
@@ -188,7 +192,7 @@ impl RuleChecker {
                 "that is drained",
             ),
         ];
-        breaches
+        violations
             .into_iter()
             .find_map(|(is_broken, reason)| is_broken.then_some(reason))
     }

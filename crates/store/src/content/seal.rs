@@ -6,7 +6,7 @@
 //! that share the file hash it only once.
 //!
 //! Disk corruption does not change the time, so a daemon breaks all seals when it starts. Seals
-//! also become invalid on reboot, because unsynced data may have been lost. They are not used on
+//! also become invalid on reboot, because unsynced data may have been lost. Seals are not used on
 //! file systems without nanosecond timestamps.
 //!
 //! A file that must keep the user's modification time has its seal in an extended attribute instead
@@ -56,9 +56,10 @@ impl ContentStore {
                 // and tasks can see it.
                 continue;
             }
+            // Break the seal by zeroing the nanoseconds.
             match utimensat(CWD, path, &file_times(second, 0), AtFlags::SYMLINK_NOFOLLOW) {
-                // `EPERM` is harmless: a process that does not own the file gets a verified copy
-                // instead of a hard link.
+                // `EPERM` means that another user owns the file. Its seal may stay, because this
+                // process then uses a verified copy of the file instead of a hard link.
                 Ok(()) | Err(Errno::NOENT | Errno::PERM) => {}
                 Err(errno) => return Err(errno.into()),
             }

@@ -26,7 +26,9 @@ impl LinkRate {
     /// Schedules `bytes` after all previously scheduled bytes, and returns when they may be sent.
     ///
     /// `free_at` is when all bytes scheduled so far will have been sent. For example, at 1 MiB/s, a
-    /// chunk of 64 KiB moves `free_at` 62.5 ms later, and may be sent [`BURST`] before that time.
+    /// chunk of 64 KiB moves `free_at` 62.5 ms later. The chunk may be sent [`BURST`] (50 ms)
+    /// before the new `free_at`, so on an idle link it waits 12.5 ms.
+    ///
     /// Concurrent transfers take turns, because each schedules one chunk at a time. Idle time is
     /// not saved up.
     fn schedule(self, free_at: &mut Instant, now: Instant, bytes: usize) -> Instant {
@@ -151,6 +153,7 @@ mod tests {
         let later = start + Duration::from_secs(3_600);
         rate.schedule(&mut free_at, later, 1 << 20);
         let next = rate.schedule(&mut free_at, later, 1 << 20);
+        // Despite the idle hour, each MiB takes a second.
         assert_eq!(next, later + Duration::from_secs(2) - BURST);
     }
 

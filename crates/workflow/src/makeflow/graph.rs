@@ -150,9 +150,10 @@ impl Graph {
         let mut order = Vec::with_capacity(self.predecessors.len());
         let mut is_visited = vec![false; self.predecessors.len()];
         let numbers = 0..u32::try_from(self.predecessors.len()).unwrap_or(u32::MAX);
-        let sink = numbers.filter(|rule| self.successors[*rule as usize].is_empty());
-        for sink in sink {
-            // Each entry is a rule and the number of its dependencies that are already ordered.
+        // Search depth-first from each rule that has no successors.
+        let sinks = numbers.filter(|rule| self.successors[*rule as usize].is_empty());
+        for sink in sinks {
+            // Each entry is a rule and the number of its predecessors that are already ordered.
             let mut stack = vec![(sink, 0)];
             is_visited[sink as usize] = true;
             while let Some((rule, next)) = stack.last_mut() {
@@ -182,6 +183,7 @@ fn describe(makeflow: &Makeflow, rule: u32) -> String {
         .first()
         .map_or("", |output| makeflow.name(output));
     match rule.line {
+        // The rules of a JSON workflow have no line numbers.
         0 => first_output.to_owned(),
         line => format!("{first_output} (line {line})"),
     }

@@ -1,4 +1,7 @@
 //! Errors in argument lists, tables and placeholders.
+//!
+//! The syntax follows GNU Parallel. In `convert {} ::: a b`, the list after `:::` is a *source* of
+//! arguments, and the *placeholder* `{}` stands for each task's argument.
 
 use muster_proto::text::quantity::counted;
 
@@ -83,7 +86,7 @@ pub enum InvalidArguments {
         "--header takes a line number only with --from-csv; --header : names the arguments of a list"
     )]
     HeaderLine,
-    /// A file name contains `{%}`, which is known only when the task runs.
+    /// A file name contains `{%}`, the slot number, which is known only when the task runs.
     #[error(
         "{0}: {{%}} is known only when a task runs, so it works only in the command and in --env; \
          use {{#}}, the task's number"

@@ -92,7 +92,8 @@ impl Probe {
         let (mut send_stream, mut frames) = hello.map_err(ProbeFailure::other)?;
         let version = frames.version();
         if role == Role::Catalog {
-            // A replica recognises a client by its first frame, so send a frame that has no effect.
+            // A catalog replica recognises a client by its first frame, so send a frame that has no
+            // effect.
             let mut bytes = Vec::new();
             Frame::from(CatalogCancel { id: 0 }).encode_for(version, &mut bytes);
             send_stream

@@ -1,5 +1,6 @@
-//! The standby's side of mirroring: finds the primary, reconnects when needed, and stores the
-//! journal records and files that the primary sends.
+//! Keeps a standby master's copy (*mirror*) of the primary master's state up to date. The follower
+//! finds the primary, reconnects when needed, and stores the *items* that the primary sends, such
+//! as journal records and files.
 
 use std::io;
 use std::net::SocketAddr;
@@ -32,6 +33,7 @@ use crate::daemon::state::host_name;
 
 /// What a follower reports to the standby's state machine.
 pub(super) enum FollowerEvent {
+    /// A control message from the primary, such as a heartbeat.
     Signal(Signal),
     /// A snapshot of the given master's state has replaced the local copy.
     Installed(MasterId, LocalCopy),
@@ -42,8 +44,8 @@ pub(super) struct Follower {
     pub project: String,
     pub credentials: Arc<Credentials>,
     pub catalog: CatalogClient,
-    /// This process's addresses. The catalog may still list them if this process used to be the
-    /// primary.
+    /// This process's addresses. The follower must not connect to them, although the catalog may
+    /// still list them if this process used to be the primary.
     pub own_addresses: OwnAddresses,
     /// Whether the primary could connect to `own_addresses` at the last check.
     pub is_reachable: AtomicBool,
@@ -242,8 +244,8 @@ async fn send_progress(
         let current = *progress.borrow_and_update();
         write_message(send_stream, &current).await?;
         if let Ok(Err(_)) = timeout(HEARTBEAT_INTERVAL, progress.changed()).await {
-            // The writer thread has exited. Wait forever, so that `receive_items` gets to report
-            // the thread's error.
+            // The thread that stores the items has exited. Do not return, so that the `select!` in
+            // `follow` ends with that thread's error from `receive_items`.
             return std::future::pending().await;
         }
     }

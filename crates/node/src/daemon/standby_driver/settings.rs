@@ -1,7 +1,7 @@
 //! Loads and saves a project's settings in the master's state directory.
 //!
 //! The settings are the project's owner, the hosts that may run a standby master, and the deputies.
-//! A deputy is a standby host whose user may act for the owner.
+//! A deputy is a standby host whose user may act for the owner. Hosts are identified by their keys.
 
 use std::path::Path;
 use std::{fs, io};
@@ -13,7 +13,7 @@ use muster_proto::wire::copies::ProjectSettings;
 
 use crate::daemon::state;
 
-/// Reads the settings from a state directory.
+/// Reads the standby hosts and deputies from a state directory. The caller supplies the owner.
 pub(super) fn load(dir: &Path, owner: &str) -> io::Result<ProjectSettings> {
     Ok(ProjectSettings {
         owner: owner.to_owned(),
