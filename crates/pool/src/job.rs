@@ -1,8 +1,9 @@
 //! The state of one of a pool's batch jobs, which runs one worker on each of its nodes.
 //!
 //! Also tracks how the job's time was spent, and its *cost*: the core and GPU time that the user
-//! pays for. The cost is estimated from the clock, and topped up from the run time in each
-//! *listing* (the batch system's list of jobs, such as the output of `squeue`).
+//! pays for. The pool estimates the cost from its own clock. It also polls the batch system for a
+//! *listing* of its jobs, such as the output of `squeue`. If the listed run time implies a higher
+//! cost, the pool adds the difference.
 
 use muster_proto::Resources;
 use muster_proto::Span;
@@ -100,8 +101,8 @@ pub(crate) struct LiveJob {
     pub is_half_idle: bool,
     /// When the running job became idle.
     pub idle_since_ms: Option<WallMs>,
-    /// Since when the job has been idle while tasks that fit it, but exclude some hosts, have been
-    /// waiting. A long time suggests that the job runs on one of those hosts.
+    /// Since when waiting tasks have passed over this idle job although they fit it. Only tasks
+    /// that exclude some hosts count, so a long time suggests that the job runs on such a host.
     pub passed_over_ms: Option<WallMs>,
     /// When the job's workers last had tasks or newly connected.
     pub active_ms: WallMs,
@@ -242,13 +243,12 @@ impl Job {
     /// Estimates what the job has cost since it was last charged. `slots` is the sum of its
     /// connected workers' slots, or `None` if no worker is connected.
     ///
-    /// A job that seems to run but has no connected worker is charged only while it starts up. It
-    /// is not charged if:
+    /// A running job without a connected worker is charged too, except in two cases:
     ///
-    /// - its workers have left or a listing has omitted it, because it has probably ended. (A batch
-    ///   system lists a job for a while after its workers have left.) If the workers return, the
-    ///   gap is charged then.
-    /// - the listings show its cores, because `take_uncounted_cost` then charges it.
+    /// - Its workers have left, or a listing has omitted it. The job has probably ended, even if
+    ///   its state does not show that yet. If the workers return, the gap is charged then.
+    /// - The listings say how many cores it was granted. `take_uncounted_cost` then charges it from
+    ///   the listed run time.
     pub(crate) fn take_new_cost(
         &mut self,
         now: WallMs,

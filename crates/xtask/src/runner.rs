@@ -132,8 +132,8 @@ pub fn run_test(program: &str, arguments: &[&str]) -> Result<ExitCode> {
     let new_command = || {
         let mut command = Command::new(program);
         // Without nextest, a binary's tests share one process. Run them one at a time, because some
-        // fork or measure their own process. The end-to-end tests mostly wait, so they run in
-        // parallel.
+        // fork or measure their own process. The end-to-end tests are the exception, because they
+        // mostly wait.
         let threads = if package == END_TO_END_PACKAGE {
             "8"
         } else {
@@ -142,8 +142,8 @@ pub fn run_test(program: &str, arguments: &[&str]) -> Result<ExitCode> {
         command.env("RUST_TEST_THREADS", threads);
         command
     };
-    // Do not switch users for xtask's own tests, because they run cargo, which needs the building
-    // user's files.
+    // Do not switch users for xtask's own tests, because they run cargo, which needs the files of
+    // the user who built the workspace.
     let toolchains = Toolchains::inherited().filter(|_| package != env!("CARGO_PKG_NAME"));
     let status = match toolchains {
         Some(toolchains) => run_as_both_users(&toolchains, new_command, arguments, log.as_ref())?,

@@ -218,7 +218,7 @@ fn test_crate(steps: &mut StepRunner, runner: &Runner, name: &str) -> Result<Str
         summaries.push(test_simulator(steps, runner, TestSelection::All)?);
     } else if package != PYTHON_EXTENSION {
         if !is_linked_into_muster {
-            // Build `muster` first, because the end-to-end and library tests run it.
+            // The tests of a package outside `muster`, such as the end-to-end tests, may run it.
             build_binary(steps)?;
         }
         let selection = ["--package", package, "--package", PYTHON_EXTENSION];

@@ -37,8 +37,9 @@ pub const TEMPERATURE_COLDEST: f64 = 0.55;
 /// With eight rungs, the ratio between neighbouring temperatures is 1.073.
 pub const TEMPERATURE_HOTTEST: f64 = 0.90;
 
-/// The number of rounds. Each neighbouring pair is tried in half of the rounds after equilibration,
-/// or 13 times. At 50% acceptance, the chance that a pair swaps always or never is 1 in 4096.
+/// The number of rounds. Each pair of neighbouring rungs tries to swap in half of the 26 rounds
+/// after equilibration. That is enough to see both outcomes: at 50% acceptance, the chance that all
+/// 13 tries succeed or all fail is 1 in 4096.
 pub const ROUNDS: u32 = 30;
 
 /// The number of initial rounds that are excluded from the statistics, because replicas start in
@@ -49,7 +50,8 @@ pub const ROUNDS_EQUILIBRATION: u32 = 4;
 /// Simulation steps per task. They cover 100 time units and take 0.09 s on one core.
 pub const MD_STEPS: u64 = 5_000;
 
-/// The default seed. Fourteen seeds were tried, and all pass [`Exchange::check_physics`] with strictly rising energies.
+/// The default seed. Fourteen seeds were tried, and all pass [`Exchange::check_physics`] with
+/// energies that rise from each rung to the next.
 pub const SEED: u64 = 4;
 
 /// Creates the demo's ensemble in its initial state.
@@ -67,8 +69,8 @@ pub fn exchange(seed: u64) -> Exchange {
     })
 }
 
-/// Returns the `gomodel` arguments for `task`. The working directory must contain `native` and the
-/// previous round's states.
+/// Returns the arguments with which the simulation program, `gomodel`, runs `task`. The working
+/// directory must contain the file `native` (the folded structure) and the previous round's states.
 pub fn arguments(task: &RoundTask, native: &str, md_steps: u64) -> Vec<String> {
     let mut argv = vec!["step".to_owned(), "--native".to_owned(), native.to_owned()];
     if let Some(state) = &task.state_in {

@@ -101,7 +101,7 @@ impl Engine<'_> {
             }
             Ok(self.log.write(&lines)?)
         })?;
-        // Any rule that still has no task ID was rejected by the master, so drop its key.
+        // `task_keys` holds the rules that await a task ID. The master rejected any that remain.
         self.task_keys.clear();
         Ok(())
     }
@@ -142,8 +142,8 @@ impl Engine<'_> {
     pub fn skip(&mut self, number: u32, skipped: Skipped) {
         self.is_submitted_to_project[number as usize] = false;
         let mut producers = self.graph.predecessors[number as usize].iter();
-        // `Delivered` means that an earlier run received the outputs. They have since been deleted
-        // or modified, so the rule must run again.
+        // `Delivered` means that the master gave the result to an earlier run of the workflow. The
+        // outputs have since been deleted or modified, so the rule must run again.
         let is_ready =
             skipped == Skipped::Delivered && producers.all(|rule| self.schedule.is_complete(*rule));
         let mut inputs = self.makeflow.rules[number as usize].inputs.iter();
@@ -153,7 +153,7 @@ impl Engine<'_> {
                 .is_err()
         };
         // An input that was kept at a site does not exist locally. Request another pass over the
-        // workflow, which recreates it.
+        // workflow to recreate that input.
         let lacks_input = is_ready && self.site_files.is_supported && inputs.any(is_missing);
         self.site_files.needs_pass |= lacks_input;
         if is_ready && !lacks_input {

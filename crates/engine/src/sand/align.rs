@@ -1,8 +1,8 @@
 //! The alignment step of `muster sand`. It takes pairs of reads (short DNA sequences) that may
 //! overlap, and computes their actual overlaps.
 //!
-//! The pairs are split into blocks. Each block is aligned by the built-in aligner (the kernel) or
-//! by an external program.
+//! The pairs are split into blocks. The reads of each block are written to a *list*, which is the
+//! input of the built-in aligner (the kernel) or of an external program.
 
 use std::collections::HashMap;
 use std::fs;
@@ -188,8 +188,8 @@ impl PairLists<'_> {
                 break;
             }
             line.clear();
-            let read = self.pairs.read_until(b'\n', &mut line);
-            read.map_err(|source| FileError::new(&self.options.pairs, source))?;
+            let result = self.pairs.read_until(b'\n', &mut line);
+            result.map_err(|source| FileError::new(&self.options.pairs, source))?;
             let invalid_input =
                 |message: String| FileError::new(&self.options.pairs, io::Error::other(message));
             let text = line.trim_ascii_end();
@@ -205,7 +205,7 @@ impl PairLists<'_> {
             }
             // A line holds the names of two reads, followed by details of their match.
             let mut fields = text.splitn(3, u8::is_ascii_whitespace);
-            let mut read = || -> Result<&Read, FileError> {
+            let mut next_read = || -> Result<&Read, FileError> {
                 let name = fields.next().unwrap_or_default();
                 let unknown = || {
                     invalid_input(format!(
@@ -215,7 +215,7 @@ impl PairLists<'_> {
                 };
                 self.reads.get(name).ok_or_else(unknown)
             };
-            let (first, second) = (read()?, read()?);
+            let (first, second) = (next_read()?, next_read()?);
             let match_info = fields.next().unwrap_or_default();
             if previous_name != first.name {
                 if !previous_name.is_empty() {

@@ -1,4 +1,6 @@
-//! Tests for how a slot supervisor starts, measures, limits, queues and cancels programs.
+//! Tests for how a slot supervisor starts, measures, limits, queues and cancels programs. A
+//! supervisor is the process that runs the tasks of one worker slot, one after another.
+//! `world.supervisor(n)` starts the supervisor of slot `n`.
 
 use std::sync::Arc;
 
@@ -60,7 +62,7 @@ fn task_is_pinned_to_assigned_cpus() {
 fn a_program_that_cannot_be_started_reports_why() {
     let world = World::new("starts");
     let mut supervisor = world.supervisor(0);
-    let text = world.input("notes", "no program");
+    let notes = world.input("notes", "no program");
     let mut run = exec(&["no-such-program"]);
     assert_eq!(supervisor.run(&run).reason, ExitReason::NotFound);
     run.argv = Argv::new(&["/no/such/program"]).expect("the arguments are valid");
@@ -68,12 +70,12 @@ fn a_program_that_cannot_be_started_reports_why() {
     run.argv = Argv::default();
     assert_eq!(supervisor.run(&run).reason, ExitReason::NotFound);
     run = exec(&["./notes"]);
-    run.inputs.push(text.clone());
+    run.inputs.push(notes.clone());
     assert_eq!(supervisor.run(&run).reason, ExitReason::NotExecutable);
     run = exec(&["notes"]);
     // The empty entry after the colon means the current directory.
     run.environment = vec![("PATH".into(), "/nowhere:".into())];
-    run.inputs.push(text);
+    run.inputs.push(notes);
     assert_eq!(supervisor.run(&run).reason, ExitReason::NotExecutable);
     assert_eq!(supervisor.sh("exit 0").reason, ExitReason::Exited(0));
     world.close();
@@ -147,6 +149,7 @@ fn environment_has_only_requested_and_sandbox_variables() {
     // Tasks inherit the worker's umask. In this test, the worker is the test process.
     let umask = Command::new("sh").args(["-c", "umask"]).output();
     let umask = String::from_utf8(umask.expect("a shell").stdout).expect("text");
+    // `ls -A` and `cat` print nothing, because the sandbox and standard input are empty.
     let finished = supervisor.sh("pwd; umask; ls -A; ls /proc/self/fd; cat");
     assert_eq!(
         text(&finished.stdout),

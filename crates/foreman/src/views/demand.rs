@@ -38,7 +38,8 @@ pub(crate) fn set_pool_capacity(
     send_pool_capacity(pools, parents, out);
 }
 
-/// Returns the tasks that wait here, and the waiting tasks that the parents have last reported.
+/// Returns the demand for the pools at `link`. It covers the tasks that wait at this foreman, and
+/// the waiting tasks that the parents last reported.
 pub(crate) fn current_demand(
     pools: &mut PoolTracker,
     sched: &Scheduler,
@@ -88,7 +89,8 @@ fn pool_notes(
         .collect()
 }
 
-/// Stores a parent's waiting tasks, and schedules an update if they change the pools' status notes.
+/// Stores a parent's waiting tasks. If that changes the result of `pool_notes`, schedules an update
+/// for the parents.
 pub(crate) fn set_demand(
     pools: &PoolTracker,
     parents: &mut ParentLinks,

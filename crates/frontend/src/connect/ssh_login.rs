@@ -82,6 +82,6 @@ pub fn is_logging_in() -> bool {
 static IS_LOGGING_IN: AtomicBool = AtomicBool::new(false);
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// Minimum time between a failed login and the next attempt. A command loads its keys several
-/// times, but should try to log in only once.
+/// Minimum time between a failed login and the next attempt. A command calls `ensure_open` each
+/// time it loads its keys, but should try to log in only once.
 const RETRY_AFTER_MS: u64 = 30_000;

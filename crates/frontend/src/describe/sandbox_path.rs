@@ -1,5 +1,5 @@
-//! Parses user-supplied paths in the sandbox, the directory in which a task runs. Paths use the
-//! encoding of [`os_text`].
+//! Parses user-supplied paths in the sandbox, the directory in which a task runs. Paths are
+//! strings in which [`os_text`] has escaped any bytes that are not UTF-8.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -9,7 +9,8 @@ use muster_proto::{InvalidPath, RelPath, os_text};
 
 pub use muster_executor::glob::is_pattern;
 
-/// Parses a name in the sandbox. Empty and `.` components are dropped; absolute paths and `..` are errors.
+/// Parses a name in the sandbox. Empty and `.` components are dropped; absolute paths and `..` are
+/// errors.
 ///
 /// # Errors
 /// Fails if the name leads out of the sandbox, or is not valid.
@@ -25,6 +26,7 @@ pub fn parse_sandbox_path(text: &str) -> Result<RelPath, InvalidPath> {
     }
     let normalized = parts.join("/");
     if normalized.contains(char::is_control) {
+        // Unlike `new`, `of_bytes` escapes control characters.
         RelPath::of_bytes(&os_text::decode(&normalized))
     } else {
         RelPath::new(&normalized)

@@ -32,7 +32,7 @@ pub struct MapCall {
     pub in_place: Option<InPlace>,
     /// Which earlier outcomes are reused.
     pub resumed: Resumed,
-    /// For each task, the highest run number among the tasks that it depends on.
+    /// For each task, the number of the latest run that it depends on, or 0 if there is none.
     pub predecessor_runs: Vec<u64>,
     /// The [`RunStart::command`] digests of all runs that this call depends on.
     pub earlier_commands: BTreeSet<u64>,
@@ -48,7 +48,7 @@ pub struct MapPlan {
     pub warnings: Vec<String>,
 }
 
-/// An earlier task that is reused for a row of a map.
+/// An earlier task that is reused for one row of the map's arguments.
 #[derive(Debug)]
 pub struct EarlierRow {
     /// The number of the run that submitted the task.
@@ -81,8 +81,8 @@ impl MapCall {
         if resumed != Resumed::Nothing {
             plan = resume(client, plan, resumed, &mut warnings).await?;
         }
-        // Do not recover results left on this host, because a queue can receive results only from
-        // its master.
+        // An earlier local run may have left results on this host. Do not recover them, because the
+        // library's queue can receive results only from its master.
         plan.adoption.recoverable.clear();
         plan.adoption.unwritten_outputs.clear();
         let adopted = adoption::adopt(client, &mut plan, &mut warnings)
@@ -131,9 +131,9 @@ impl MapCall {
     }
 
     fn plan(self, master: String) -> Result<(RunPlan, Warnings), CommandError> {
-        // A map writes no job log, but the log's path identifies a command. A resume cancels the
-        // unwanted tasks of earlier commands with the same path. Use a unique path, so that the
-        // tasks of other `muster.map` calls are not cancelled.
+        // A resume cancels the unwanted tasks of earlier commands that had the same job log path.
+        // To protect the tasks of other `muster.map` calls, give each call a unique path, although
+        // a map never writes a job log.
         let job_log = dirs::state()?.join(format!("map-{}", wall_ms()));
         let mut start = RunStart {
             master,

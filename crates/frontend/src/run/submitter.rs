@@ -1,5 +1,5 @@
-//! Submits the tasks of a plan. Writes them to the run's record, and adds the ids that the master
-//! assigns to this computer's index of submitted tasks.
+//! Submits a command's tasks, and writes two local files from which later commands find them. The
+//! run's *record* describes the tasks, and the *index* lists the ids that the master gave them.
 //!
 //! A resumed run may also *adopt* tasks: it waits for an earlier run's tasks instead of submitting
 //! them again.
@@ -47,8 +47,8 @@ pub(super) struct Submitter {
     /// them.
     indexes_output_dirs: bool,
     last_submit: Option<LastSubmit>,
-    /// The task ids that `muster wait last` and `muster wait here` select. For example, `(3, (50,
-    /// 52))` means that tasks 3 to 5 of the run have the ids 50 to 52.
+    /// The task ids that `muster wait last` and `muster wait here` select. For example,
+    /// `(3, (50, 52))` means that tasks 3 to 5 of the run have the ids 50 to 52.
     task_ranges: Vec<(u64, TaskRange)>,
     /// The positions of the tasks whose inputs could not be read.
     unreadable: Vec<u64>,
@@ -111,14 +111,14 @@ impl Submitter {
                 ..LastSubmit::of(&start, &start.master)
             });
         }
-        let skipped = plan.adoption.finished_tasks.into_iter();
+        let finished = plan.adoption.finished_tasks.into_iter();
         let mut submitter = Submitter {
             rows: TaskRows::default(),
             adopted: adopted
                 .iter()
                 .map(|adopted_task| (adopted_task.task, *adopted_task))
                 .collect(),
-            task_ranges: skipped.map(|(row, task)| (row, (task, task))).collect(),
+            task_ranges: finished.map(|(row, task)| (row, (task, task))).collect(),
             unreadable: Vec::new(),
             ensemble,
             output_dir,
@@ -170,7 +170,7 @@ impl Submitter {
         window_end: watch::Receiver<u64>,
     ) -> impl Future<Output = Result<(), CommandError>> + use<'a> {
         let (ensemble, options) = (Arc::clone(&self.ensemble), self.options.clone());
-        // There is nothing to upload when the master retries in-place tasks, which use the user's
+        // An amendment of in-place tasks has nothing to upload, because those tasks use the user's
         // files directly.
         let sends_nothing = ensemble.unsubmitted_count() == 0
             || ensemble.in_place().is_some() && !options.tasks_to_amend.is_empty();
@@ -228,8 +228,8 @@ impl Submitter {
         if error.is_some_and(|error| error.exit_code() == ExitCode::Unreachable) {
             return Ok(());
         }
-        // Only try the lock, so that an interrupted command does not wait for a file that is still
-        // being read.
+        // Withdraw the tasks that were recorded but never submitted. The recorder is locked while
+        // it reads input files, so only try the lock: an interrupted command should not wait.
         if let Some(Ok(mut recorder)) = self.options.recorder.take().map(Mutex::try_lock_owned)
             && self.options.tasks_to_amend.is_empty()
         {
@@ -291,9 +291,11 @@ impl Submitter {
     }
 }
 
-/// Attaches the signed output directory and a submit key to the plan's tasks. The key identifies
-/// the submit at the master. For a new submit, returns the signed command-line arguments, which the
-/// master stores for retries.
+/// Makes the plan's tasks join a *submit*: a group of tasks that the master knows by a random key.
+/// Also attaches the signed output directory to the tasks.
+///
+/// If the tasks have no key yet, starts a new submit and returns the signed command-line arguments,
+/// which the master stores for retries.
 fn join_submit(plan: &mut RunPlan) -> Result<Option<Vec<u8>>, CommandError> {
     let (signer, base) = (Signer::open()?, local_path(&plan.start.directory));
     let output_dir = if plan.has_output_dir {
@@ -328,6 +330,7 @@ fn open_record(
     policy: &RunPolicy,
 ) -> Result<(Option<RunPart>, Option<RecordWriter>), CommandError> {
     Ok(match (&plan.rest, &plan.repeat) {
+        // `muster retry --run` submits the rest of a recorded run.
         (Some(rest), _) => (
             Some(rest.part),
             Some(RecordWriter::reopen(&dirs::state()?, rest.part.run)?),
@@ -359,13 +362,12 @@ pub(super) fn create_record(plan: &mut RunPlan) -> Result<RecordWriter, CommandE
     let mut record = RecordWriter::create(&dirs::state()?, start)?;
     // For a very large run, list only the first tasks. That is enough to show other commands that
     // the run is in progress.
-    let full_count =
-        Some(ensemble.unsubmitted_count()).filter(|count| *count <= ANNOUNCED_TASKS_MAX);
+    let full_count = Some(ensemble.unsubmitted_count()).filter(|count| *count <= LISTED_TASKS_MAX);
     let task_identities = (0..full_count.unwrap_or(100))
         .map(|position| identities.of(ensemble, ensemble.number_of(position)));
     record.add(&[RunEntry::Open(task_identities.collect())])?;
     Ok(record)
 }
 
-/// Maximum number of tasks for which the record lists all identities before the first submit.
-const ANNOUNCED_TASKS_MAX: u64 = 100_000;
+/// The most tasks that a new record lists before any of them is submitted.
+const LISTED_TASKS_MAX: u64 = 100_000;

@@ -1,6 +1,6 @@
 //! Tracks *arriving* results: a child (worker or foreman) has reported the result, and the master
-//! is downloading its files. The files are reference-counted here, because no journal record refers
-//! to them yet.
+//! is downloading its files. No journal record refers to these files yet, so they are
+//! reference-counted here to keep them from being deleted as unused.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +25,8 @@ pub(crate) struct Arrivals {
     /// The files of results that have finished arriving or were dropped, since the last
     /// `take_released`.
     released: Vec<Digest>,
-    /// Tasks that keep their slot while their checkpoint is downloaded.
+    /// Interrupted tasks, whose arriving result is a checkpoint. Unlike finished tasks, they keep
+    /// their slot in the scheduler during the download.
     slot_holders: BTreeSet<TaskId>,
 }
 
@@ -106,7 +107,7 @@ impl Arrivals {
                     None => result.ran.files().collect(),
                 };
                 let digests = files.iter().map(|file| file.digest);
-                // `insert` returns `true` for a file that had already been downloaded.
+                // Mark all files as missing again, and delete those that were already downloaded.
                 files_to_delete.extend(digests.filter(|digest| result.missing.insert(*digest)));
             }
         }

@@ -54,9 +54,9 @@ impl Leases {
         // Do not speculate on a task whose predecessors (the tasks that it depends on) are
         // unfinished, because only their site has its inputs.
         //
-        // A task that was leased before its predecessors finished (`was_leased_ahead`) needs a child that
-        // reports which predecessor results the task used. Children of older releases do not report
-        // that.
+        // If the predecessors have finished, but only after the task was leased
+        // (`was_leased_ahead`), the child must report which of their results the task used.
+        // Children of older releases cannot do that.
         if state.is_dependent(task)
             || self.must_keep_result(state, placement.key)
             || was_leased_ahead && !self.sched.is_capable(child, Capabilities::LEASES_AHEAD)
@@ -98,9 +98,9 @@ impl Leases {
             self.tasks.stage_of(key.task).and_then(TaskStage::attempt)
             && (attempt_no, speculative_child) == (attempt.attempt_no, run.child)
         {
-            // The speculative run has reported. If the original run holds no slot, it has already
-            // succeeded and is uploading. That result stays if the speculative run failed, or if
-            // other tasks may be using it.
+            // The speculative run has reported. If the scheduler no longer has a child for the
+            // original run, that run has already succeeded and is uploading its result. Keep that
+            // result if the speculative run failed, or if other tasks may be using it.
             let original_succeeded = self.sched.child_of(key).is_none();
             if original_succeeded && (run.ran.result.is_err() || self.must_keep_result(state, key))
             {
@@ -111,7 +111,8 @@ impl Leases {
         }
     }
 
-    /// Moves the lease of a lost run to the task's speculative run. Returns whether one exists.
+    /// Moves the lease of a lost run to the task's speculative run. Returns `false` if the task has
+    /// no speculative run.
     pub(super) fn continue_with_speculative_run(
         &mut self,
         now: Time,

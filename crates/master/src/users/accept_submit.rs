@@ -23,17 +23,19 @@ use crate::{DurableState, Effect, MasterEvent, RECOMPUTE_SESSION, Session, Submi
 #[derive(Debug)]
 pub(crate) struct Sender {
     pub link: LinkId,
-    /// The invited person, or `None` for the project's owner.
+    /// The sender's name if the sender was invited to the project, or `None` for its owner.
     pub person: Option<String>,
     pub session: u64,
     pub sequence: u64,
-    /// Metadata for the submit table, used if the tasks belong to a named submit.
+    /// Metadata that is recorded if the frame is one part of a larger submit, which
+    /// `Template::submit` identifies.
     pub part: SubmitPart,
 }
 
-/// Handles a submit whose session id shows that it must not add tasks. If the session has sent this
-/// submit before, returns the original answer. If the id is the one that the master reserves for
-/// its own recomputations, closes the link. Returns `None` for any other submit.
+/// Returns the answer to a submit that must not add tasks, or `None` for any other submit.
+///
+/// - If the session has sent this submit before, repeats the session's last answer.
+/// - If the submit uses `RECOMPUTE_SESSION`, which is reserved for the master, closes the link.
 pub(crate) fn answer_known_session(
     journal: &MasterJournal,
     link: LinkId,
@@ -61,6 +63,7 @@ pub(crate) fn check_submit(
     submit: &Submit,
     open_max: QueueSize,
 ) -> Result<(), SubmitRefusal> {
+    // A submit that amends existing tasks adds no new ones.
     let groups = submit.templates().filter(|_| submit.amends.is_empty());
     let tasks = Vec::from_iter(groups.flat_map(|(_, tasks)| tasks));
     let numbering = &state.numbering;
@@ -68,8 +71,10 @@ pub(crate) fn check_submit(
         first <= last && numbering.is_issued(first) && numbering.is_issued(last)
     };
     if !tasks.iter().flat_map(|task| &task.dependencies).all(exists) {
+        // This refusal also stands for a missing task.
         return Err(SubmitRefusal::MissingFile);
     }
+    // A task's weight estimates its encoded size in bytes.
     let weight = tasks.iter().map(|task| task.weight() as u64).sum();
     let added = QueueSize::of(tasks.len() as u64, weight);
     state.open_size().check_room(added, open_max, numbering)
@@ -99,12 +104,12 @@ pub(crate) fn number_group(
     let part = template.submit.map(|_| sender.part.clone());
     let state = journal.state();
     // Reuse the session's previous template if it is identical, so that it is journaled only once.
-    let last = state
+    let previous_template = state
         .sessions
         .get(&sender.session)
         .map(|session| session.template);
-    let reused_template = last.filter(|reused_template| {
-        let shared = state.templates.get(reused_template);
+    let reused_template = previous_template.filter(|id| {
+        let shared = state.templates.get(id);
         shared.is_some_and(|shared| shared.template == template)
     });
     let (template, new_template) = match reused_template {

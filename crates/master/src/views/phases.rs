@@ -1,5 +1,6 @@
 //! Counts and selects tasks by phase, the state that users see (queued, staging, running and so
-//! on). For a leased task, the phase comes from the children's activity reports.
+//! on). For a leased task, the phase comes from the activity reports of the master's children
+//! (its workers and foremen). An *open* task is one that has not finished.
 
 use muster_proto::TaskId;
 use muster_proto::phase::{Phase, PhaseCounts};
@@ -49,8 +50,7 @@ impl PhaseView<'_> {
             site.loads
                 .retain(|(master, _)| *master == self.state.master);
         }
-        // Count tasks whose results are being downloaded as staging. Skip the scan if there are
-        // none.
+        // A task also counts as staging while its result is arriving, that is, being downloaded.
         let has_arriving = self.leases.arrivals.count() > 0;
         for (_, live) in self.leases.tasks().iter().take_while(|_| has_arriving) {
             if let TaskStage::Arriving { result, .. } = &live.stage
@@ -93,8 +93,8 @@ impl PhaseView<'_> {
     /// Returns an unfinished task's phase as far as the master knows it.
     ///
     /// Only the worker knows whether a leased task has started. If the child that holds the task
-    /// sends activity reports, this returns `Queued` and leaves the exact phase to those reports.
-    /// Otherwise the task is assumed to be running.
+    /// sends activity reports, this returns `Queued` as a placeholder for the reported phase. If
+    /// the child sends none, the task is assumed to be running.
     pub(crate) fn open_phase(&self, task: TaskId) -> Phase {
         match self.leases.tasks().stage_of(task) {
             Some(TaskStage::Arriving { .. }) => Phase::Staging,

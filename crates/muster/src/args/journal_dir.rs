@@ -13,9 +13,9 @@ pub fn default_state_dir(project: &str) -> Result<PathBuf, CommandError> {
 /// Finds the journal below a state directory or a directory printed by `run --keep`. Falls back to
 /// `path` itself.
 pub fn journal_dir(path: &Path) -> PathBuf {
-    let candidate = ["journal", "federation/master/journal"];
-    let mut candidate = candidate.iter().map(|candidate| path.join(candidate));
-    candidate
+    let subdirs = ["journal", "federation/master/journal"];
+    let mut candidates = subdirs.iter().map(|subdir| path.join(subdir));
+    candidates
         .find(|candidate| candidate.is_dir())
         .unwrap_or_else(|| path.to_owned())
 }

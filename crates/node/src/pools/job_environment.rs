@@ -11,13 +11,15 @@ use muster_proto::text::shell::quote;
 use super::{is_job_variable, is_secret};
 use crate::host::is_in_batch_job;
 
-/// Returns a shell script that sets this process's variables and umask, if the pool's jobs need it.
+/// Returns a shell script that gives a job the environment variables and umask of this process.
+/// Returns `None` if the batch system already passes the environment on.
 pub(super) fn export_script(definition: &Definition) -> Option<String> {
     let exported_by_user = definition.system.exported_names(definition)?;
     let inherited = env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
     let mut variables = BTreeMap::from_iter(inherited);
     variables.extend(definition.environment.clone());
+    // If the foreman itself runs in a batch job, drop the variables that describe that job.
     if is_in_batch_job() {
         variables.retain(|name, _| !is_job_variable(name));
     }
@@ -28,7 +30,7 @@ pub(super) fn export_script(definition: &Definition) -> Option<String> {
     for (name, value) in variables {
         // If the user's submit options export the variable, or the batch system may set it, keep
         // the job's own value: `[ "${X+set}" ] || export X=...` only sets `X` if it is unset.
-        if exported_by_user.contains(&name.as_str()) || may_be_set_by_job(&name) {
+        if exported_by_user.contains(&name.as_str()) || may_be_set_by_batch_system(&name) {
             script += &format!("[ \"${{{name}+set}}\" ] || ");
         }
         script += &format!("export {name}={}\n", quote(&value));
@@ -61,7 +63,7 @@ fn is_host_specific(name: &str) -> bool {
 
 /// Returns whether the batch system may set this variable, in which case the job's value takes
 /// precedence.
-fn may_be_set_by_job(name: &str) -> bool {
+fn may_be_set_by_batch_system(name: &str) -> bool {
     const PREFIXES: &str = "PBS_ SGE_ CONDOR_ _CONDOR_ KRB5CCNAME X509_USER_PROXY";
     is_job_variable(name) || PREFIXES.split(' ').any(|prefix| name.starts_with(prefix))
 }

@@ -1,6 +1,6 @@
-//! Checks that tasks run only after their predecessors (guarantee M10). This must hold even if the
-//! master *leases them ahead*, that is, to a site before the predecessors have ended (guarantee
-//! F8).
+//! Checks that a task runs only after the tasks that it depends on, its predecessors (guarantee
+//! M10). The master may lease a task to a site before the predecessors have ended, which is called
+//! *leasing ahead*. The site must then keep the order (guarantee F8).
 //!
 //! The `TaskBook` (`book`) lists the tasks and outcomes that masters have made durable.
 
@@ -72,7 +72,7 @@ impl OrderChecker {
             let is_durable_at_site = |task: &BookedTask| self.durable_at_site.contains(&task.uid());
             book.get(*key).is_none_or(is_durable_at_site) || success_of(book, *key).is_some()
         };
-        // Skip restored masters, because a restore rolls back outcomes.
+        // Skip a master that was restored from a backup, because it has lost some outcomes.
         if !book.is_restored(master)
             && let Some(unfinished) =
                 predecessors(book, attempt.key).find(|predecessor| !is_durable(predecessor))
@@ -181,10 +181,10 @@ pub(super) fn is_met(book: &TaskBook, master: MasterId, dependency: &Dependency)
             .filter(|entry| entry.origin != Origin::Recomputation);
         family
             .filter_map(|entry| entry.is_done())
-            .any(|is_done| match dependency.kind {
+            .any(|has_succeeded| match dependency.kind {
                 DependencyKind::Ended => true,
-                DependencyKind::Failed => !is_done,
-                _ => is_done,
+                DependencyKind::Failed => !has_succeeded,
+                _ => has_succeeded,
             })
     })
 }

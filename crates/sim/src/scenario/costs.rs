@@ -7,7 +7,8 @@ use serde::Serialize;
 use super::parse::InvalidScenario;
 use super::table_reader::TableReader;
 
-/// The CPU and disk costs of a master or foreman, as measured by `muster bench scale`.
+/// The CPU and disk costs of a master or foreman, as measured by `muster bench scale`. Each `Span`
+/// is in microseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct Costs {
     /// CPU time for the handshakes of a new child.
@@ -15,7 +16,7 @@ pub struct Costs {
     /// CPU time per second for the keep-alives of one child.
     pub connection: Span,
     /// CPU time for waking an idle process. A busy process does not pay this, because it handles
-    /// many messages per wake-up and sync.
+    /// many messages per wake-up.
     pub wake_up: Span,
     /// CPU time per frame sent or received.
     pub message: Span,

@@ -14,8 +14,8 @@ use crate::SMALL_BYTES;
 use crate::parts::IncomingParts;
 use crate::store_threads::retry_on_descriptor_shortage;
 
-/// Access to the other stores on this host, and the name under which the peer's store would be
-/// registered there.
+/// How to find the store of the peer that offers a file, in case the peer runs on this host: the
+/// registry of this host's stores, and the name to look up in it.
 type PeerStore = (Arc<HostShare>, String);
 
 #[derive(Debug)]
@@ -83,8 +83,11 @@ struct DeferredWrite {
     answer: oneshot::Sender<Vec<StoreResult>>,
 }
 
-/// Returns whether the store has a file. If not, tells the store to look for the file on disk in
-/// future, because a client on the same host may now write it directly into the store's directory.
+/// Returns whether the store has a file.
+///
+/// A client on the same host may react to `false` by writing the file directly into the store's
+/// directory, which the store would not notice. A missing file is therefore marked as expected, so
+/// that later lookups check the disk.
 fn contains_or_mark_expected(store: &ContentStore, digest: Digest) -> bool {
     let is_stored = store.may_have(digest) && store.has_intact(digest);
     if !is_stored {
@@ -100,7 +103,7 @@ fn find_local(store: &ContentStore, peer_store: Option<&PeerStore>, wanted: Hash
         return store.may_have(wanted.digest) && store.has_intact(wanted.digest);
     }
     // Files up to `SMALL_BYTES` (1 MiB) are copied from the peer's store here. Larger files are
-    // looked up by `parts`, on other threads.
+    // looked up by the `parts` module, on other threads.
     store.has_intact(wanted.digest)
         || wanted.bytes <= SMALL_BYTES
             && peer_store

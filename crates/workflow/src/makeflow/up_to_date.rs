@@ -3,9 +3,10 @@
 //! When a rule succeeds, the log stores a stamp: hashes of the sizes and modification times of its
 //! files. This module computes stamps and compares them with the logged stamps.
 //!
-//! Each `[u64; 2]` is a pair of hashes: `[0]` uses exact times, and `[1]` (the *coarse* hash) uses
-//! whole seconds. A file counts as unchanged if its current exact hash equals either logged hash.
-//! For example, `tar` restores a time of 12.7 s as 12.0 s, which still matches the coarse hash.
+//! Copying a workflow may truncate its file times: `tar` restores 12.7 s as 12.0 s. That should not
+//! rerun any rule, so hashes come in pairs (`[u64; 2]`): `[0]` uses exact times, and `[1]` (the
+//! *coarse* hash) uses whole seconds. Files count as unchanged if their current exact hash equals
+//! either logged hash.
 
 use std::collections::BTreeMap;
 
@@ -50,7 +51,7 @@ pub struct DirectoryState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RuleStatus {
     UpToDate,
-    /// The rule is up to date, but another rule needs an output that was garbage-collected.
+    /// The rule has to run only to recreate a garbage-collected output that another rule needs.
     Collected,
     /// The rule has never succeeded, or may give a different result now.
     Outdated,
@@ -69,9 +70,9 @@ pub enum RuleStatus {
 /// 6. Its outputs have the same sizes and times as when it ended, or were garbage-collected and are
 ///    not final outputs. In an output directory, only the files that the rule created are compared.
 ///
-/// Makeflow and earlier Muster releases did not log stamps. For their entries, conditions 4 to 6
-/// are replaced by a check that none of the rule's files is newer than the success. Makeflow did
-/// not log commands either.
+/// The log may also have entries from the original Makeflow tool or from earlier Muster releases.
+/// These have no stamps, so conditions 4 to 6 are replaced by a check that none of the rule's files
+/// is newer than the success. The original Makeflow's entries have no commands to compare either.
 pub fn up_to_date(
     makeflow: &Makeflow,
     graph: &Graph,
@@ -108,8 +109,8 @@ pub fn up_to_date(
             .outputs
             .iter()
             .filter(|output| uses[output.file as usize].is_none());
-        // Check conditions 2 to 6. If the log says that a final output was garbage-collected, the
-        // file must exist again.
+        // Check conditions 2 to 6. `has_same_outputs` tolerates any garbage-collected output, so
+        // check here that no final output is missing for that reason.
         if start_line < Some(success.line)
             && final_outputs.all(|output| {
                 !logged.removed.contains(&name_hash(makeflow.name(output)))
@@ -326,7 +327,8 @@ fn directory_states(
     sources(makeflow, graph, rule).filter_map(state).collect()
 }
 
-/// Returns the hashes of a rule's outputs.
+/// Returns the hashes of a rule's outputs. `owned` says which files in each output directory the
+/// rule created, and is keyed by the hash of the output's name.
 pub fn stamp_of_outputs(
     makeflow: &Makeflow,
     rule: &Rule,

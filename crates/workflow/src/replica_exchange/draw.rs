@@ -7,7 +7,8 @@ use muster_proto::rng::Rng;
 pub enum Purpose {
     /// The seed of a task.
     Task { round: u32, replica: usize },
-    /// The decision about a swap.
+    /// The decision whether two replicas swap temperatures. `rung` is an index into the ladder of
+    /// temperatures.
     Swap { round: u32, rung: usize },
 }
 

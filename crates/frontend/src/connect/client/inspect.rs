@@ -62,8 +62,8 @@ impl Client {
         }
     }
 
-    /// Returns the first page of the tasks in a range that are in `phase`, in order. The page may
-    /// also include tasks in other phases. Use
+    /// Returns the first page of the tasks in a range that may be in `phase`, in order. Some may
+    /// turn out to be in another phase. Use
     /// [`TaskPlaces`](crate::connect::task_places::TaskPlaces) to filter those out.
     ///
     /// # Errors

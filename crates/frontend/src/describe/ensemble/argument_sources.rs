@@ -84,8 +84,8 @@ fn read_argument_table(
         .chain(other_option_values(spec));
     let used_names = Vec::from_iter(texts.flat_map(names_in_braces));
     let mut options = spec.argument_options.table.clone();
-    // If there is also a list and `--colsep` does not occur in the table, apply the separator to
-    // the list only.
+    // `--colsep` also splits the values of lists (`--each-line` or `:::`). If there is a list and
+    // the separator does not occur in the table, assume that it is meant for the list only.
     let has_list =
         spec.each_line.is_some() || spec.command.iter().any(|word| word.starts_with(":::"));
     options

@@ -27,6 +27,8 @@ machines = 4
 at_once = 4
 "#;
 
+/// Returns the traffic between a parent (`upper`) and its children (`lower`). `files_down` and
+/// `files_up` are in bytes. Naming one pool twice gives the traffic among its workers.
 fn link_report(report: &RunReport, upper: &str, lower: &str) -> LinkReport {
     let mut links = report.links.iter();
     let found = links.find(|link| (&*link.upper, &*link.lower) == (upper, lower));
@@ -39,8 +41,9 @@ fn a_shared_file_crosses_to_each_site_once() {
     assert!(report.is_complete);
     let output_bytes = 80 * 2_000_000;
     let master_to_sites = link_report(&report, "m", "campus");
-    // Each of the 80 tasks has its own 1 MB input. Allow a few extra transfers: some of the last
-    // tasks move to the other site, which then fetches their inputs again.
+    // Subtract one copy of the shared file per site, which leaves the 1 MB inputs of the 80 tasks.
+    // Allow a few extra transfers: some of the last tasks move to the other site, which then
+    // fetches their inputs again.
     let input_transfers = (master_to_sites.files_down - 2 * 100_000_000) / 1_000_000;
     assert!((80..=84).contains(&input_transfers), "{input_transfers}");
     assert_eq!(master_to_sites.files_up, output_bytes);

@@ -1,5 +1,6 @@
 //! Tests downloading a result when a symbolic link, pipe, device or directory is already at its
-//! path. A protected directory tree outside the results must never change.
+//! path. The user's symbolic links are followed where the target is usable. Each case also has a
+//! *protected* directory next to the results directory, and the download must never change it.
 //! `crates/testkit/hostile-cases.md` lists the cases.
 
 use std::fs;
@@ -155,13 +156,13 @@ fn special_file_cases() -> Vec<Case> {
         (
             "client/device",
             |dir, _| {
-                let zero = rustix::fs::makedev(1, 5);
+                let dev_zero = rustix::fs::makedev(1, 5);
                 mknodat(
                     CWD,
                     dir.join("out"),
                     FileType::CharacterDevice,
                     Mode::RWXU,
-                    zero,
+                    dev_zero,
                 )
                 .expect("a device");
             },
@@ -235,7 +236,7 @@ const TEMP_FILE_CASES: [&str; 3] = [
     "client/drafts-have-names-of-chance",
 ];
 
-/// Checks three properties of temporary files.
+/// Checks the temporary file to which a result is written before it gets its final name.
 fn check_temp_files() {
     let dir = tempfile::tempdir().expect("a directory");
     let protected = ProtectedTree::create(&dir.path().join("protected"));
@@ -243,10 +244,10 @@ fn check_temp_files() {
     let root = DownloadDir::open(&results, &Arc::default(), muster_store::Durability::Synced)
         .expect("a root");
 
+    // 1. A file with the wrong contents never replaces an existing link.
     let mut file = root
         .create_file(&result("d/out", false))
         .expect("a temporary file");
-    // 1. A file with the wrong contents never replaces an existing link.
     symlink("elsewhere", results.join("d/out")).expect("a link");
     file.write(b"forged").expect("written");
     let write_result = file.finish(digest(RESULT_CONTENTS)).expect("finished");
@@ -257,11 +258,11 @@ fn check_temp_files() {
     );
     protected.assert_untouched(TEMP_FILE_CASES[0]);
 
+    // 2. Swapping the parent directory for a link during the write does not redirect the file.
     let mut file = root
         .create_file(&result("d/out", true))
         .expect("a temporary file");
     file.write(RESULT_CONTENTS).expect("written");
-    // 2. Swapping the parent directory for a link during the write does not redirect the file.
     fs::rename(results.join("d"), results.join("e")).expect("renamed");
     symlink(protected.path(), results.join("d")).expect("a link");
     assert_eq!(
