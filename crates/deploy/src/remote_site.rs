@@ -1,12 +1,9 @@
 //! Sets up and removes sites over ssh. The local command opens a session with an agent, which is a
 //! `muster` process that it starts on the site's login node.
 //!
-//! ```text
-//! muster site add ──session──> ssh ──> agent ──(login shell, right login node)──> cluster
-//!                 <── protocol: one JSON line for each request and reply ──
-//! ```
-//!
-//! A session first makes sure that both ends run the same release; see `install`.
+//! A session first makes sure that both ends run the same release (see `install`). After that, each
+//! request and each reply is one line of JSON (see `protocol`). The agent carries out the requests
+//! in the environment of a login shell.
 
 mod agent;
 pub(crate) mod install;

@@ -1,5 +1,7 @@
-//! Keeps a task's processes from outliving the slot supervisor that started them, or the
-//! supervisor's parent, the fork server (guarantee W2).
+//! Keeps a task's processes from becoming orphans (guarantee W2).
+//!
+//! The fork server starts a supervisor process for each slot, and the supervisor starts the task's
+//! program. The code in this file runs in the supervisor.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -48,8 +50,8 @@ impl<'a> OrphanGuard<'a> {
     /// Lets this process survive the fork server. Call it before starting a program.
     pub fn arm(&mut self) -> io::Result<()> {
         if !std::mem::replace(&mut self.is_armed, true) {
-            // Request SIGCONT, so that a stopped supervisor wakes up and notices that the fork
-            // server has died.
+            // Replace SIGKILL with SIGCONT, so that even a stopped supervisor wakes up and notices
+            // that the fork server has died.
             set_parent_process_death_signal(Some(Signal::CONT))?;
         }
         Ok(())

@@ -4,8 +4,8 @@
 //! retains for masters. This module does not depend on the foreman's in-memory state. Its only
 //! effects are the records that `journal` appends.
 //!
-//! The `Spooled` event (see `event`) adds a result to the `spool`. `Released` removes the result
-//! after its master has acknowledged it.
+//! For example, a `Spooled` record adds a result to the spool. A `Released` record removes the
+//! result after its master has acknowledged it.
 
 pub(crate) mod event;
 pub(crate) mod journal;

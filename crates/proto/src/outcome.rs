@@ -1,9 +1,5 @@
 //! Results and outcomes. An attempt, which is one execution of a task, either produces a result or
 //! is lost. A task has exactly one final outcome.
-//!
-//! Terms: a task is leased ahead if a site receives it before the tasks that it depends on, its
-//! predecessors, have finished. An in-place task runs in the user's own directory instead of a
-//! sandbox. A task asks to be continued from its checkpoint by exiting with `EXIT_CODE_RESTART`.
 
 mod files;
 mod lower_limit;
@@ -32,7 +28,7 @@ use crate::time::Span;
 /// Tells a parent how an attempt ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AttemptReport {
-    /// The task's number at the master that the frame names.
+    /// The task's number. The enclosing frame says which master the task belongs to.
     pub task: TaskId,
     #[serde(rename = "round")]
     pub attempt_no: AttemptNo,
@@ -44,7 +40,7 @@ pub struct AttemptReport {
 pub enum AttemptEnd {
     /// The command ran, or could not be started for a reason that a retry would not fix.
     Ran(Arc<RunResult>),
-    /// The attempt was lost without a result. The task needs another one.
+    /// The attempt was lost without a result. The task needs another attempt.
     Lost(Loss),
     /// The attempt was lost because its files do not fit on the child's disk, even without other
     /// tasks. The value is a lower bound on their size in bytes.
@@ -78,7 +74,8 @@ pub struct RunResult {
     pub outputs: Vec<ReturnedFile>,
     /// A sample of the files that the task wrote but that were not returned.
     pub dropped_files: ThinVec<DroppedFile>,
-    /// For an in-place task, the worker's resource limits that are lower than the user's.
+    /// The worker's resource limits that are lower than the user's. Set only for a task that runs
+    /// in place (in the user's own directory instead of a sandbox).
     pub lower_limits: ThinVec<LowerLimit>,
     /// How the file list was laid out on the wire, so that a decoded result encodes to the same
     /// bytes again. New results use the default.
@@ -87,8 +84,9 @@ pub struct RunResult {
     pub interruption: Option<Box<Interruption>>,
     /// The worker's site, if the worker's foreman is a child of another foreman.
     pub site: Option<Box<str>>,
-    /// Set if the task was leased ahead: a checksum that tells the master which results of the
-    /// predecessors the attempt used.
+    /// A checksum that tells the master which results of the task's predecessors (the tasks that it
+    /// depends on) the attempt is based on. Set only if the task was leased ahead, which means
+    /// before its predecessors had finished.
     pub basis: Basis,
     /// Whether the task asked for Bash and its shell command did run in Bash. Earlier releases use
     /// `sh`.
@@ -97,7 +95,7 @@ pub struct RunResult {
     pub killed_processes: ThinVec<String>,
     /// The number of times that the task was moved away from a host that could not run it.
     pub moves: u8,
-    /// Whether the attempt failed although similar tasks work on the same host.
+    /// Whether the attempt failed although tasks of the same kind work on the same host.
     pub kind_works_here: bool,
     /// Whether the attempt failed inside a user namespace that the worker created only to mount the
     /// inputs as an overlay file system.
@@ -108,7 +106,8 @@ pub struct RunResult {
     pub environment: [u16; 3],
 }
 
-/// The end of an attempt that was stopped, reached its time limit, or asked to be continued.
+/// The end of an attempt that was stopped, reached its time limit, or asked to be continued from
+/// its checkpoint by exiting with `EXIT_CODE_RESTART`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Interruption {
     /// The new checkpoint; `None` if the previous checkpoint remains valid.
@@ -248,14 +247,15 @@ impl RunResult {
         self.files_at(|_| true)
     }
 
-    /// Returns the files that a master downloads before it accepts the result, which excludes
-    /// outputs that stay at the site.
+    /// Returns the files that must travel to the master before it accepts the result: all files
+    /// except the outputs that stay at the site.
     #[inline]
     pub fn travelling(&self) -> impl Iterator<Item = FileRef> + use<> {
         self.files_at(|location| !location.is_at_site())
     }
 
-    /// Returns the outputs that stay in the site's cache and were not written to site storage.
+    /// Returns the outputs that stay in the site's cache, except for those that were already
+    /// written to a destination in `stored_at`.
     pub fn staying(&self) -> impl Iterator<Item = FileRef> {
         let site_outputs = self
             .outputs
@@ -413,7 +413,7 @@ pub enum ArchiveFault {
     Malformed,
     /// A name or link in the archive points outside the target directory.
     LeadsOut,
-    /// An entry is not a file, directory or link, or is a file that is not stored as a whole.
+    /// An entry is not a file, directory or link, or uses an unsupported feature of the tar format.
     Irregular,
 }
 
@@ -430,7 +430,7 @@ pub enum Resource {
     Processes,
 }
 
-/// The reason why an attempt ended without an outcome.
+/// The reason why an attempt ended without a result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Loss {
     /// The worker was told to shut down, or returned the attempt before starting it.
@@ -447,16 +447,17 @@ pub enum Loss {
     NoSpace,
     /// An input did not arrive.
     NotStaged,
-    /// The worker or site refused the task. For example, the worker cannot access the task's
-    /// directory, or does not accept tasks from the submitter. It may also be unable to start the
-    /// task's function server, be drained, or have too little time left.
+    /// The worker or site refused the task. For example, the worker is drained, has too little time
+    /// left, does not serve the submitter, cannot access the task's directory, or cannot start the
+    /// process that runs the task's function call.
     #[serde(rename = "NoDirectory")]
     NotServed,
     /// The worker's host could not run any task.
     HostFault,
     /// The worker's disk was full, and not because of the task.
     DiskFull,
-    /// The task was leased ahead, and its site returned the lease before starting it.
+    /// The site or worker gave the lease back, for example for a task that was leased ahead, or
+    /// because the worker's disk has stalled.
     Returned,
 }
 
@@ -477,10 +478,10 @@ impl Loss {
         (Loss::Returned, "evicted"),
     ];
 
-    /// Returns whether this loss counts towards the task's loss limit, because the task may have
-    /// caused it.
+    /// Returns whether this loss is charged against the task's loss limit, because the task may
+    /// have caused it.
     ///
-    /// Straggler aborts are not charged: a straggler gets more time with each abort, so the aborts
+    /// `FastAbort` is not charged: a slow task gets more time with each abort, so the aborts
     /// eventually stop.
     pub fn is_charged(self) -> bool {
         match self {
@@ -577,7 +578,7 @@ tagged_fields!(Outcome {
     ignorable: [output_dir, mixed_input],
 });
 
-/// The result of a task.
+/// How a task ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OutcomeKind {
     /// The master accepted the result of an attempt, which may be a success or a failure.
@@ -631,7 +632,7 @@ impl Outcome {
         }
     }
 
-    /// Whether the task succeeded.
+    /// Whether the task is done, which means that it succeeded.
     pub fn is_done(&self) -> bool {
         matches!(&self.kind, OutcomeKind::Ran { ran, .. } if ran.result.is_ok())
     }

@@ -73,7 +73,8 @@ impl Runtime {
         })
     }
 
-    /// Creates a runtime for a daemon, whose key file and log IO also happens on other threads.
+    /// Creates a runtime for a daemon. Unlike a command, a daemon also moves the IO of its key
+    /// files and its log to other threads.
     ///
     /// # Errors
     /// Fails if the process has no free descriptors.
@@ -147,8 +148,9 @@ pub fn next_slow_tick() -> Instant {
 
 /// Rounds a deadline up to a multiple of `step_ms` since the start of the runtime.
 ///
-/// Tokio's timer wheel has slots of 64 ms and 4,096 ms, and wakes at the start of a timer's slot. A
-/// deadline aligned with a slot therefore costs one wake-up instead of two or three.
+/// Tokio's timer wheel has slots of 64 ms and 4,096 ms, and wakes at the start of a timer's slot.
+/// If the timer is not due yet, tokio moves it to a finer slot and sleeps again. A deadline aligned
+/// with a slot therefore costs one wake-up instead of two or three.
 pub(crate) fn round_up(deadline: Instant, step_ms: u64) -> Instant {
     let Some(started) = CURRENT.with_borrow(|current| Some(current.as_ref()?.started)) else {
         return deadline + Duration::from_millis(step_ms);

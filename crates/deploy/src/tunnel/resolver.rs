@@ -1,10 +1,10 @@
-//! Connects a tunnelled connection to the daemon that it asks for, such as a project's master or
-//! the catalog.
+//! Forwards each connection that arrives through an ssh tunnel to the daemon that it asks for, such
+//! as a project's master or the catalog.
 //!
 //! Addresses come from the catalog, from the daemons on this host (`local`), and from command-line
-//! options or a join token (`given`), in that order. The catalog is watched in the background, so
-//! connections do not wait for it. Before an address is used, a test connection (a "probe")
-//! confirms that the expected daemon listens there.
+//! options or a join token (`given`), usually in that order. The catalog is watched in the
+//! background, so connections wait only for its first answer. Before an address is used, a test
+//! connection (a "probe") confirms that the expected daemon listens there.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -99,7 +99,6 @@ impl Resolver {
         if let Destination::Invited(index) = destination {
             // Skip the probe, because a user who is still joining has no keys with which to
             // identify a daemon.
-
             let addresses = with_loopback(vec![self.known().invitation.get(*index)?.clone()]);
             for address in self.resolve_failed_last(&addresses).await {
                 if let Some(socket) = self.open_socket(address).await {
@@ -115,8 +114,8 @@ impl Resolver {
             self.known().given(destination),
         ];
         if matches!(destination, Destination::Catalog | Destination::Authority) {
-            // Try local daemons first. The resolver's host holds the federation's signing key, and
-            // a local catalog replica is the nearest.
+            // Try local daemons first. A local catalog replica is the nearest, and certificate
+            // requests (`Authority`) need the federation's signing key, which is on this host.
             sources.rotate_left(1);
         }
         for addresses in sources {
@@ -259,7 +258,7 @@ impl Resolver {
     async fn identify(&self, address: SocketAddr) -> Option<Peer> {
         let now = self.clock.now();
         if let Some((peer, probed_at)) = self.state().probed_peers.get(&address)
-            && now.since(*probed_at) < IDENTITY_LIFETIME
+            && now.since(*probed_at) < PROBE_RESULT_LIFETIME
         {
             return Some(peer.clone());
         }
@@ -309,7 +308,7 @@ impl Resolver {
         };
         // The previous value is useless without credentials, so in that case wait for the read.
         let time_limit = if self.known().credentials.is_some() {
-            FILES_TIMEOUT
+            RELOAD_TIMEOUT
         } else {
             Duration::MAX
         };
@@ -351,15 +350,16 @@ fn matches_destination(destination: &Destination, peer: &Peer) -> bool {
         Destination::Project(name) => peer.role == Role::Master && peer.name == *name,
         Destination::Catalog => peer.role == Role::Catalog,
         Destination::Replica(replica) => replica == peer,
+        // Any daemon can answer or forward a certificate request.
         Destination::Authority => true,
         Destination::Invited(_) => false,
     }
 }
 
-const FILES_TIMEOUT: Duration = Duration::from_millis(300);
+const RELOAD_TIMEOUT: Duration = Duration::from_millis(300);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const FIRST_ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-const IDENTITY_LIFETIME: Span = Span::secs(60);
+const PROBE_RESULT_LIFETIME: Span = Span::secs(60);
 /// How often the catalog watch is restarted to pick up a renewed certificate.
 const WATCH_LIFETIME: Span = Span::secs(3_600);

@@ -1,7 +1,7 @@
 //! Converts a Makeflow rule into a job: a shell command with its files, environment and resources.
 //!
 //! A job runs either in a sandbox, to which its files are transferred, or in place, which means
-//! directly in the user's directory.
+//! directly in the user's directory. A *local* rule runs on this host instead of on a worker.
 
 use muster_frontend::describe::sandbox_path::local_path;
 use muster_node::runtime::SystemError;
@@ -30,7 +30,7 @@ impl Engine<'_> {
         placement: &RunningRule<'_>,
     ) -> Result<WorkflowJob, CommandError> {
         let (requested, is_local) = (self.makeflow.resources(rule), self.is_local(number));
-        // Makeflow does not enforce time limits on local rules.
+        // When invoked as `makeflow`, follow the original tool: local rules have no time limit.
         let wall_time = requested
             .wall_time
             .filter(|_| !(is_local && self.options.has_original_name));
@@ -221,9 +221,9 @@ impl Engine<'_> {
     /// Adds setup and checks to a rule's command, because they must run on the same host as the
     /// command.
     ///
-    /// The setup deletes outputs that a lost attempt left behind. It also removes the sandbox
-    /// directories that the rule expects to create itself. The checks verify afterwards that the
-    /// outputs outside a sandbox exist. In a check, `! echo` prints a message and fails.
+    /// The setup deletes outputs that a lost attempt left behind. In a sandbox, it also removes the
+    /// outputs' parent directories if the rule expects to create them itself. The checks verify
+    /// afterwards that the outputs outside a sandbox exist.
     pub fn guarded_command(
         &self,
         number: u32,
@@ -248,6 +248,7 @@ impl Engine<'_> {
                 } else {
                     String::new()
                 };
+                // `! echo` prints the message and then fails.
                 checks += &format!(
                     " && {{ [ -e {quoted} ] || [ -L {quoted} ] || ! echo did not make {quoted} >&2; }}"
                 );

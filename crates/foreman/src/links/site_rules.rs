@@ -149,8 +149,8 @@ impl SitePolicy {
         }
     }
 
-    /// Returns whether the rules allow this master's project and the submitter named in `template`,
-    /// the options that a group of tasks shares.
+    /// Returns whether the site serves the tasks of `template` (the options that a group of tasks
+    /// shares): the rules must allow both their project and their submitter.
     pub fn serves(&self, spool: &Spool, master: MasterId, template: &Template) -> bool {
         self.permits(spool, master, Access::Run(template.submitter.as_deref()))
     }
@@ -262,8 +262,8 @@ pub(crate) fn forget_offer(
     }
 }
 
-/// Passes the resources that children offer to the scheduler, trimmed so that their total stays
-/// within the site's core limit.
+/// Trims the resources that children offer, so that their total stays within the site's core limit,
+/// and passes the trimmed offers to the scheduler.
 pub(crate) fn limit_offers(
     offers: &mut ChildOffers,
     sched: &mut Scheduler,
@@ -274,9 +274,9 @@ pub(crate) fn limit_offers(
     let mut millicores_left = policy.rules.cores_milli_max.unwrap_or(u64::MAX);
     for (child, link, mut offer) in offers.untrimmed_offers() {
         offer.shapes = trim_shapes(&offer.shapes, &mut millicores_left);
-        // `offer.counted` lists the workers with user-defined resources a second time, so it must
-        // be trimmed too. Cap their cores at those of the largest worker in the trimmed offer, or
-        // drop them if that offer is empty.
+        // Workers with user-defined resources are listed in both `shapes` and `counted`, so trim
+        // `counted` too. Cap each entry's cores at those of the largest worker left in `shapes`, or
+        // drop all entries if no worker is left.
         let largest_cores_milli = offer
             .shapes
             .iter()

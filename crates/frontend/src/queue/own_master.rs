@@ -130,9 +130,8 @@ impl MasterSettings {
             .unwrap_or_else(|| scratch.join("master"));
         let catalog = match (&self.catalog[..], &self.register) {
             ([], Some(_)) => joined::catalog(Some(keys)).unwrap_or_default(),
-            // `keys` differs from the configured directory if the user's keys do not allow running
-            // a master. The substitute keys are valid only on this host, so skip the catalog, which
-            // would reject them.
+            // If the configured keys do not allow running a master, `start` has substituted keys
+            // that are valid only on this host. Skip the catalog, which would reject those keys.
             _ if self
                 .keys
                 .as_deref()

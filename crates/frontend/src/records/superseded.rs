@@ -1,4 +1,7 @@
 //! Finds failed tasks that a later run on this computer has already redone, or is redoing now.
+//!
+//! For example, a task fails, and the user then runs a corrected command that writes the same
+//! output. Retrying the failed task would overwrite that output, so the task is *superseded*.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::PathBuf;
@@ -142,8 +145,8 @@ impl LaterResults {
             }
         }
         let runs = runs.split_off(&(oldest_run + 1));
-        // Also ask the master which tasks succeeded. An in-place task writes its results directly
-        // to disk, so they can exist before any command has recorded the outcome.
+        // Also ask the master which tasks succeeded. An in-place task writes directly to the user's
+        // directory, so its results can exist before any command has recorded the outcome.
         let submitted = records.submitted.last_tasks(client, &runs);
         let states = client
             .task_states(&submitted.values().map(|(task, _)| (*task, *task)).collect())
@@ -219,6 +222,8 @@ impl LaterResults {
         if writers.any(|run| *run > task.run.number && self.runs[run].command != start.command) {
             return true;
         }
+        // The files of an in-place task without declared outputs are unknown, so any unrelated
+        // later run in the same directory may have replaced them.
         start.is_in_place
             && task
                 .planned
@@ -265,7 +270,8 @@ fn declared_files(start: &RunStart, planned: &PlannedTask) -> impl Iterator<Item
         .map(move |name| output_dir.join(local_path(name)))
 }
 
-/// Returns the files that a task has written. Directories are left out, because tasks share them.
+/// Returns the files that a task has written. Directories, whose digest is `UNCOMPARED`, are left
+/// out because tasks share them.
 fn written_files(start: &RunStart, outcome: &TaskEntry) -> impl Iterator<Item = PathBuf> {
     let touched = outcome
         .touched

@@ -123,6 +123,7 @@ impl TaskSpec {
         }
         task.inputs.extend(inputs.into_values());
         if !setup_steps.is_empty() {
+            // The marker file distinguishes a failed setup step from a failure of the command.
             let marker = NewOutput::required(INPUT_FAILED_MARKER.to_owned(), PathBuf::new());
             task.outputs.push(NewOutput {
                 path: None,

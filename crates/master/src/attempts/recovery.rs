@@ -18,8 +18,9 @@ use crate::DurableState;
 pub(crate) struct RecoveryWait {
     /// The children whose inventories have not arrived yet.
     pub(super) awaited: AwaitedInventories,
-    /// The last task that was requeued. Later tasks, up to `last`, are still waiting.
+    /// The tasks up to and including this one have been requeued.
     cursor: TaskId,
+    /// The last task that was unfinished at the restart.
     last: TaskId,
     /// For each waiting task that lost an attempt, the child to avoid when it is requeued.
     avoid: BTreeMap<TaskId, ChildId>,
@@ -43,7 +44,7 @@ impl RecoveryWait {
         })
     }
 
-    /// Returns whether `task` is still kept out of its queue.
+    /// Returns whether `task` is still held back from its queue.
     pub fn holds(&self, task: TaskId) -> bool {
         self.cursor < task && task <= self.last
     }

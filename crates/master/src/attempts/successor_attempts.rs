@@ -77,7 +77,8 @@ impl Leases {
         }
     }
 
-    /// Cancels a task's attempt but keeps its counters. Returns whether it had an attempt.
+    /// Withdraws a task's attempt, but keeps the task's counters, such as its number of attempts.
+    /// Returns whether the task had an attempt.
     fn withdraw(&mut self, state: &DurableState, task: TaskId) -> bool {
         let key = state.key(task);
         self.end_speculative_run(key);
@@ -99,8 +100,8 @@ impl Leases {
 
 impl Attempts {
     /// Gives an ordinary lease, which takes up a slot, to each task that was leased ahead and whose
-    /// predecessors have now succeeded. If a site then has more leases than slots, sends it a
-    /// *recall*: a request to return these tasks unless they have started.
+    /// predecessors have now succeeded. If a site then has more leases than slots, sends the site a
+    /// *recall*: a request to give these tasks back unless they have started.
     pub fn start_successors(&mut self, now: Time, journal: &MasterJournal, out: &mut Vec<Effect>) {
         let state = journal.state();
         let mut to_recall: BTreeMap<ChildId, Vec<TaskId>> = BTreeMap::new();

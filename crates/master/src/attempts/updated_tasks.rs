@@ -3,8 +3,8 @@
 //! unreachable.)
 //!
 //! A queued task moves to the queue for its new options. An attempt that is already leased to a
-//! child (worker or foreman) becomes *outdated*. The child returns an outdated attempt that has not
-//! started. A running attempt continues with its old resources.
+//! child (worker or foreman) becomes *outdated*. The child gives an outdated attempt back if it has
+//! not started. A running attempt continues with its old resources.
 
 use muster_proto::outcome::{Failure, Resource};
 use muster_proto::task::Template;
@@ -18,9 +18,8 @@ use super::results::ReportedRun;
 use crate::DurableState;
 
 impl Attempts {
-    /// Marks all attempts so far as outdated, by storing the latest attempt number in
-    /// `outdated_attempts`. `old_template` has the task's options before the change. The master's
-    /// own adjustments to those options, such as extra memory, are dropped.
+    /// Marks all of a task's attempts so far as outdated, and drops the master's own adjustments to
+    /// the task's options, such as extra memory. `old_template` has the options before the change.
     pub fn mark_outdated(&mut self, state: &DurableState, task: TaskId, old_template: &Template) {
         let Some(task_state) = self.leases.tasks.get_mut(task) else {
             return;
@@ -38,7 +37,8 @@ impl Attempts {
         }
     }
 
-    /// Applies a recorded change to a task's queue or lease. Returns the disconnected site that has the task, if any.
+    /// Applies a recorded change to a task's queue or lease. If a disconnected site has the task,
+    /// returns that site's name.
     pub fn apply_task_update(&mut self, state: &DurableState, task: TaskId) -> Option<String> {
         let (Attempts { leases, queues }, key) = (self, state.key(task));
         if let Some((attempt_no, child)) = leases.tasks.stage_of(task).and_then(TaskStage::attempt)
@@ -150,9 +150,11 @@ impl Leases {
             }
     }
 
-    /// Returns whether an attempt may predate its task's last update. If the task was ever updated
-    /// (`submitted_options` is set), all attempts from before the master's last restart count as
-    /// outdated, because they have a lower epoch.
+    /// Returns whether an attempt may predate its task's last update. Only a task that was updated
+    /// has `submitted_options`.
+    ///
+    /// A restarted master no longer knows which attempts preceded the update. All attempts from
+    /// before the restart, which have a lower epoch, therefore count as outdated.
     fn is_outdated(&self, state: &DurableState, task: TaskId, attempt_no: AttemptNo) -> bool {
         let last_outdated = AttemptNo {
             epoch: state.epoch,

@@ -93,8 +93,8 @@ impl Definition {
 }
 
 impl Pool {
-    /// Sets a warning if a listed job has more nodes than workers. This happens when a site's
-    /// defaults or hooks change the request.
+    /// Sets a warning if a job has more nodes than workers. This happens when a site's defaults or
+    /// hooks change the request. `stdout` is the output of `qstat -f`.
     pub fn warn_of_unused_nodes(&mut self, definition: &Definition, stdout: &str) {
         if definition.system != BatchSystem::Pbs {
             return;

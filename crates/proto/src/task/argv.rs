@@ -7,8 +7,8 @@ use crate::limits::{WORD_BYTES_MAX, WORDS_BYTES_MAX};
 
 /// A program and its arguments in one string, separated by NUL.
 ///
-/// An argument cannot contain NUL, because no program could receive it. One allocation therefore
-/// holds all arguments, and is shared by all tasks that use them.
+/// NUL is a safe separator, because no program can receive an argument that contains it. The string
+/// is a single allocation, which clones share.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(transparent)]
 pub struct Argv(ArcStr);
@@ -45,7 +45,8 @@ impl Argv {
         Ok(Self(text.into()))
     }
 
-    /// Returns the command line truncated to [`WORD_BYTES_MAX`], for listings.
+    /// Returns the command line for listings, shortened to the size limit of a single argument
+    /// ([`WORD_BYTES_MAX`]).
     pub fn shortened(&self) -> Argv {
         if self.0.len() <= WORD_BYTES_MAX {
             return self.clone();

@@ -12,7 +12,7 @@ use crate::{Digest, Epoch, MasterId, TaskId};
 /// to a foreman of that site.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WriteData {
-    /// A request id that the sender chooses and the reply echoes.
+    /// An id that the asking side chooses and the reply echoes.
     pub ask: u64,
     /// The requesting master. A master fills this in for its users' requests.
     pub master: MasterId,
@@ -63,8 +63,8 @@ pub struct FileVersion {
     pub task: TaskId,
     /// The last task that had been submitted when the file was written.
     pub last_task: TaskId,
-    /// Greater for results that the master accepted later. The epoch grows with each restart of the
-    /// master, and the second number grows between restarts.
+    /// The order in which the master accepted results: its epoch, which grows with each restart,
+    /// and a number that grows within the epoch.
     pub order: (Epoch, u64),
 }
 
@@ -97,9 +97,9 @@ impl FileVersion {
 /// The answer to a [`WriteData`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataWritten {
-    /// The id of the request.
+    /// The `ask` of the request.
     pub ask: u64,
-    /// The kind of the storage. On success, the request's file, if any, is now stored.
+    /// `Ok` means that the file is now stored or the check has passed, and tells the storage kind.
     pub result: Result<StorageKind, WriteFailure>,
 }
 

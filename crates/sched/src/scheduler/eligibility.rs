@@ -33,7 +33,7 @@ pub(super) enum Ineligible {
     NoTime,
     /// The worker's batch job is about to be cancelled and replaced.
     Retiring,
-    /// The child is not connected.
+    /// Scheduling on the child is paused, because the child is not connected.
     Paused,
     /// The files of this task did not fit the child's disk.
     DiskTooSmall,
@@ -87,9 +87,9 @@ impl Scheduler {
             .is_ok()
     }
 
-    /// Returns whether the class can run on a child other than the one that a task avoids, for
-    /// example after failing there. `avoid` identifies that child by its `offer_period_id`. Costs
-    /// O(children) if the answer is no.
+    /// Returns whether a task of the class can avoid a child, for example after failing there,
+    /// because another child is eligible. `avoid` is the `offer_period_id` of the child to avoid.
+    /// Costs O(children) if the answer is no.
     pub(super) fn can_avoid(&self, class: u32, avoid: NonZeroU32) -> bool {
         self.children
             .iter()

@@ -37,7 +37,7 @@ pub enum FaultKind {
     HostFault,
     /// A worker's disk is full for a while.
     FullDisk,
-    /// A worker starts again with the name of another one.
+    /// A worker restarts with the name of another worker.
     SharedName,
     /// A process's disk hangs for a while.
     DiskStall,
@@ -52,7 +52,7 @@ impl FaultKind {
         FaultKind::FlappingLink,
         FaultKind::Pause,
     ];
-    /// The kinds that can be combined in one test.
+    /// All kinds that can be combined in one test, which excludes `CorruptContent`.
     pub const ALL: &'static [FaultKind] = &[
         FaultKind::Crash,
         FaultKind::DiskLoss,
@@ -169,7 +169,7 @@ impl FaultPlan {
         let kinds = choose_faults(rng, allowed.kinds);
         let duration = Span::secs(rng.between(30, 240));
         let mean_interval = Span::millis(rng.between(500, 15_000));
-        // Drawn last, so that the other values of existing seeds stay the same.
+        // Keep the order of these draws, so that each seed keeps producing the same plan.
         let peer_transfer_bytes_min = match links {
             Quality::Degraded if rng.permille(FAULT_USED_PERMILLE) => 0,
             Quality::Degraded | Quality::Good => PEER_FETCH_BYTES_MIN,

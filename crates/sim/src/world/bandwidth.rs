@@ -283,9 +283,9 @@ impl Bandwidth {
             .collect();
         rate_limits.sort_unstable_by(|a, b| b.cmp(a));
         // Repeatedly take the channel with the smallest fair share, and give its transfers that
-        // rate. Those transfers use at most their share of the other channels, so the shares that
-        // remain there can only grow. A heap entry may thus be too low, and is then reinserted with
-        // its current share.
+        // rate. This can raise the shares of other channels, but never lowers them, because the
+        // rate is the smallest share. An outdated heap entry is therefore always too low, and is
+        // reinserted with its current share when it reaches the top.
         //
         // `f64` is not `Ord`, so the heap holds each share's bits, which sort in the same order.
         let mut shares: BinaryHeap<Reverse<(u64, ChannelId)>> = channels

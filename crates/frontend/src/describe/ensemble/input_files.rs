@@ -231,7 +231,8 @@ impl InputFiles {
         std::mem::take(&mut self.pending_uploads)
     }
 
-    /// Returns the URLs of files fetched since the last call, if other sites may use them.
+    /// Returns the files fetched since the last call that sites may download directly, each with
+    /// its URL.
     pub(super) fn take_source_urls(&mut self) -> Vec<(FileRef, SourceUrl)> {
         let url_inputs = self.url_inputs.as_ref();
         url_inputs.map_or_else(Vec::new, UrlInputs::take_source_urls)

@@ -20,9 +20,10 @@ pub(super) struct SandboxFiles {
     /// The paths to exclude from input directories and patterns.
     pub excluded: Arc<ExcludedPaths>,
     files: BTreeMap<RelPath, SandboxFile>,
-    /// The names of the inputs in the order of addition, without the files inside directories.
+    /// The names of recently added inputs, without the files inside directories. `add_explicit`
+    /// uses this list to learn what its callback has added.
     added_names: Vec<RelPath>,
-    /// The names that come from options rather than from the command's arguments.
+    /// The inputs named by options such as `--input`, rather than found in the command's arguments.
     explicit: Vec<RelPath>,
     /// The `--software` package, which is not placed in the sandbox.
     pub software: Option<Box<InputFile>>,
@@ -38,7 +39,7 @@ struct SandboxFile {
 enum Contents {
     /// The local file at `path`, which is read once all files are known.
     Local,
-    /// One file, or several archives that are unpacked into one directory.
+    /// Contents that are already hashed: one file, or several archives that form one directory.
     Stored(Vec<FileRef>, InputKind),
 }
 
@@ -169,7 +170,7 @@ impl SandboxFiles {
         Ok(())
     }
 
-    /// Adds contents that are already hashed, such as an archive, a piece or a file at a site.
+    /// Adds contents that are already hashed, such as an archive, a byte range or a file at a site.
     pub(super) fn insert(
         &mut self,
         input_files: &mut InputFiles,

@@ -88,7 +88,8 @@ pub(super) fn diagram(federation: &Federation<'_>, warnings: &BTreeSet<Warning>)
 
 /// Places the sites linked to a master in the second column, and their child sites next to them.
 fn place_sites<'a>(federation: &Federation<'a>, top: f64) -> BTreeMap<&'a str, Corner> {
-    // Each project reports the site's parent, or "" for a direct link. `min` prefers "".
+    // Each project reports the site's parent site, or "" if the site connects directly to the
+    // master. If the projects disagree, `min` prefers the direct connection.
     let parent_of = |name: &str| {
         let loads = &federation.sites.get(name)?.project_loads;
         let parents = loads.iter().map(|load| load.parent_site);

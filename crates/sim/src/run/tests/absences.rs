@@ -1,5 +1,5 @@
 //! Tests that sites keep working while their master is suspended, crashed or unreachable for hours
-//! (guarantee F8). They do so from a reserve: waiting tasks that they may start without the master.
+//! (guarantee F8). Each site runs its reserve: waiting tasks that it may start without the master.
 //!
 //! A campaign is a simulated day of work. Each campaign is compared with the same campaign without
 //! the outage. As a control, the campaign also runs without reserves, and must then finish far
@@ -58,8 +58,8 @@ fn f8_site_runs_its_reserve_then_releases_its_batch_jobs() {
         "[[event]],at = '2min',do = 'suspend',name = 'm',lasts = '1437min'",
     );
 
-    // No task has finished when the master is suspended, so 12 hours cannot be converted to a
-    // number of tasks. The reserve then holds 32 tasks for each of the 8 slots.
+    // The master is suspended before it has measured any run time, so it cannot convert 12 hours to
+    // a number of tasks. The reserve then defaults to 32 tasks for each of the 8 slots.
     assert_eq!(report.received, 8 * 32);
     let idle_hours: f64 = report.pool_times.iter().map(|time| time.idle_h).sum();
     assert!(idle_hours < 1.0, "{idle_hours}");
@@ -129,7 +129,8 @@ impl Campaign {
         }
     }
 
-    /// Runs the campaign for 24 hours. Commas separate the lines of the scenario.
+    /// Runs the campaign for 24 hours. In `events` and the rest of the scenario's TOML, commas
+    /// stand for newlines. The master is named `m`, and the sites `s0`, `s1` and so on.
     fn simulate_day(&self, reserve_hours: u32, events: &str) -> RunReport {
         let mut text = "span = '24h',[[master]],name = 'm',".to_owned();
         for (site, workers) in self.workers_per_site.iter().enumerate() {

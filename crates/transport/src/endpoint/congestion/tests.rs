@@ -1,4 +1,5 @@
-//! Tests `RateModel` against a simulated bottleneck link with a tail-drop queue.
+//! Tests the congestion controller's `RateModel` against a simulated bottleneck link with a
+//! tail-drop queue.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -24,7 +25,10 @@ fn a_link_is_filled_with_few_drops_and_a_short_queue() {
         // Allow more drops on the slowest link, where a single packet is a tenth of the window.
         let dropped_max = if link.mbit_per_s == 2 { 0.04 } else { 0.02 };
         assert!(stats.dropped_fraction < dropped_max, "{link:?} {stats:?}");
-        assert!(stats.queue_ms < 60 + link.rtt_ms / 2, "{link:?} {stats:?}");
+        assert!(
+            stats.mean_queue_delay_ms < 60 + link.rtt_ms / 2,
+            "{link:?} {stats:?}"
+        );
     }
 }
 
@@ -44,7 +48,7 @@ fn later_senders_get_a_share() {
             "{link:?} {stats:?}"
         );
         assert!(
-            stats.dropped_fraction < 0.03 && stats.queue_ms < 100,
+            stats.dropped_fraction < 0.03 && stats.mean_queue_delay_ms < 100,
             "{link:?} {stats:?}"
         );
     }
@@ -69,7 +73,9 @@ fn a_busy_receiver_does_not_shrink_the_window() {
 struct Bottleneck {
     mbit_per_s: u64,
     rtt_ms: u64,
+    /// The queue's capacity, as the time needed to transmit a full queue.
     queue_ms: u64,
+    /// Random losses, in addition to the drops at a full queue.
     lost_permille: u64,
     /// Maximum length of the receiver's random pauses, which simulate a busy host.
     pause_ms: u64,
@@ -81,8 +87,7 @@ struct RunStats {
     shares: Vec<f64>,
     /// The fraction of packets dropped because the queue was full.
     dropped_fraction: f64,
-    /// The mean queueing delay.
-    queue_ms: u64,
+    mean_queue_delay_ms: u64,
 }
 
 struct Sender {
@@ -146,7 +151,7 @@ impl Bottleneck {
         RunStats {
             shares: senders.iter().map(share).collect(),
             dropped_fraction: dropped as f64 / sent as f64,
-            queue_ms: waited_us / sent / 1_000,
+            mean_queue_delay_ms: waited_us / sent / 1_000,
         }
     }
 }
