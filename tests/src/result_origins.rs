@@ -57,6 +57,7 @@ fn latest_foreign_result_wins_and_earlier_results_are_renamed() {
 
     fixture.run("wait 2-3", SOON).ended_with(0);
 
+    // Task 3 gets the name `out`. Even the result of task 1, which was already here, is renamed.
     let contents = ["out.t1", "out.t2", "out"].map(|name| fixture.read(name));
     assert_eq!(contents, ["first\n", "second\n", "third\n"]);
 }
@@ -72,9 +73,11 @@ fn task_from_another_directory_overwrites_only_that_directorys_results() {
         run_to_end(submit, SOON).ended_with(0);
         fixture.run("wait all", SOON).ended_with(0);
     };
+    // Task 2 may overwrite the result of task 1, because both come from the same directory.
     submit_elsewhere_and_wait("first");
     submit_elsewhere_and_wait("second");
     assert_eq!(fixture.read("out"), "second\n");
+    // Task 3 may not overwrite a file that was written outside Muster.
     fixture.write("out", "of a program\n");
 
     submit_elsewhere_and_wait("third");

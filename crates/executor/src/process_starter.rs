@@ -1,6 +1,8 @@
 //! Spawns the fork server, the helper process from which a worker's slot supervisors and tasks
-//! descend. A dedicated, long-lived thread spawns it, because Linux sends the parent-death signal
-//! when the *thread* that started a process exits.
+//! descend.
+//!
+//! Linux sends a process its parent-death signal when the *thread* that started it exits, even if
+//! the parent process lives on. A dedicated, long-lived thread therefore spawns the fork server.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -12,7 +14,7 @@ use rustix::net::SocketType;
 
 use super::fork_server::socket_pair;
 
-/// The thread that starts fork servers. Dropping this value ends it.
+/// The thread that starts fork servers. Dropping this value ends the thread.
 #[derive(Debug)]
 pub(super) struct ProcessStarter {
     requests: Option<SyncSender<Request>>,

@@ -5,8 +5,8 @@
 //! steps:
 //!
 //! 1. It places the inputs in the sandbox, and prepares the software.
-//! 2. It starts the program, or sends a call to the slot's function server (a long-lived process
-//!    that handles many calls).
+//! 2. It starts the program. If the task is a function call, it instead sends the call to the
+//!    slot's function server, a long-lived process that handles many calls.
 //! 3. `wait_for_end` enforces the limits, reads the worker's messages, and kills leftover
 //!    processes.
 //! 4. `build_result` stores the streams, the outputs and a checkpoint.
@@ -118,7 +118,7 @@ struct SlotSupervisor<'a> {
     decoder: Decoder,
     /// The runs that have not started yet.
     queue: VecDeque<Box<RunSpec>>,
-    /// The shared settings of the runs that are received next.
+    /// The settings from the worker's latest `Shared` message. They apply to all runs that follow.
     shared: Arc<SharedSpec>,
     software: SoftwareDir,
     /// Buffer for reading from the link.
@@ -197,9 +197,8 @@ impl<'a> SlotSupervisor<'a> {
     fn serve(&mut self) -> io::Result<()> {
         loop {
             while let Some(run) = self.queue.pop_front() {
-                // Small outputs normally go to the worker in memory, and would be lost in a crash.
-                // A result that is logged for crash recovery is useless without them, so a limit of
-                // 0 forces them to disk.
+                // A result that is logged for crash recovery needs its outputs on disk. Outputs up
+                // to a size limit normally stay in memory, so set that limit to 0.
                 let is_logged = run.call.is_none() && self.result_log.is_open();
                 self.store.begin_attempt(
                     &run.small_inputs,
@@ -285,9 +284,8 @@ impl<'a> SlotSupervisor<'a> {
             Ok(()) => self.prepare_software(run)?,
             Err(reason) => Err(reason),
         };
-        // An idle supervisor dies with the fork server. Once the guard is armed, it survives
-        // instead, so that it can kill the task. Arm it only now, because there is nothing to kill
-        // until a program starts.
+        // An idle supervisor dies with the fork server. Arming the guard lets the supervisor
+        // survive long enough to kill its task. Until now, there was no task to kill.
         self.guard.arm()?;
         let start_result = software.and_then(|software| {
             let checkpoint_before = self.begin_checkpointed_attempt(run, self.sandbox.dir())?;
@@ -349,7 +347,7 @@ impl<'a> SlotSupervisor<'a> {
         finished: &mut FinishedRun,
     ) -> io::Result<()> {
         if finished.reason == ExitReason::NoSpace {
-            // Measure the sandbox once more, only to update `quota.peak`.
+            // Measure the sandbox once more, only to update `quota.peak_bytes`.
             quota.find_exceeded_limit(&self.sandbox)?;
             // Include space that the task used for temporary files and has
             // freed again.
@@ -375,7 +373,8 @@ impl<'a> SlotSupervisor<'a> {
             self.store.record_if_disk_full();
         }
         self.sandbox.reset()?;
-        // A disk that is still full without this task's files is not the task's fault.
+        // If the disk is still full without this task's files, report `DiskFull`, which means that
+        // the lack of space is not the task's fault.
         if finished.reason == ExitReason::NoSpace
             && (self.sandbox.is_nearly_full()? || self.store.record_if_disk_full())
         {

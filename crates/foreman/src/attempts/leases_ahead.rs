@@ -64,12 +64,13 @@ impl Successors {
         self.successors_by_result.remove(&key).unwrap_or_default()
     }
 
-    /// Records that a lease has its own inputs and waits only for its predecessors.
+    /// Records that a lease is staged: its other inputs have arrived, so it waits only for its
+    /// predecessors.
     pub fn note_staged(&mut self, key: TaskKey) {
         self.forwardable.push(key);
     }
 
-    /// Records that a lease was assigned to a child, so that its successors may be forwarded.
+    /// Records that a lease was placed at a child, so that its successors may be forwarded.
     pub fn note_placed(&mut self, key: TaskKey) {
         if !self.waiting.is_empty() {
             let successors: Vec<TaskKey> = self.successors_of(key).collect();
@@ -349,8 +350,8 @@ fn start_forwarded(
     }
 }
 
-/// Returns the tasks that the lease `key` waits for. A `Dependency` is a range of tasks, but this
-/// module only looks at the `last` task of each range.
+/// Returns the tasks that the lease `key` waits for. A `Dependency` is a range of tasks, but the
+/// master splits the ranges of a lease ahead into single tasks, so `last` is the only task.
 fn predecessors(by_task: &LeaseMap, key: TaskKey) -> BTreeSet<TaskKey> {
     let lease = by_task.get(&key).into_iter();
     let tasks = lease

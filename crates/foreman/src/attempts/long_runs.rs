@@ -24,10 +24,10 @@ use crate::{Effect, SiteState, Spool};
 pub(crate) enum Precedence {
     /// The new attempt continues. Any lease of an earlier attempt has ended.
     New,
-    /// The leased attempt continues, because the assigned attempt is not newer.
+    /// The assignment is stale: its attempt is not newer than the leased attempt, which continues.
     Stale,
-    /// The leased attempt continues, because it has made much more progress. The parent must adopt
-    /// or cancel it.
+    /// The earlier, leased attempt continues, because it has made much more progress. The parent
+    /// must adopt or cancel it.
     Earlier(HeldAttempt),
 }
 
@@ -48,7 +48,8 @@ pub(crate) fn vacate_attempts(
 }
 
 /// Returns a lease to its parent. If the task can save a checkpoint, the child is asked to save
-/// one, and the lease ends only when the child reports the attempt.
+/// one, and the lease ends only when the child reports the attempt. Does nothing if the attempt has
+/// already ended and its result files are `Arriving`.
 pub(crate) fn vacate(
     leases: &mut SiteLeases,
     cache: &mut Cache,
@@ -116,8 +117,8 @@ pub(crate) fn is_worth_adopting(
 /// assigns attempt 2. Attempt 1 continues, unless attempt 2 starts from a checkpoint that covers
 /// almost the whole hour. `saved` is the run time that this checkpoint covers.
 ///
-/// The attempt that does not continue is reported as evicted. Even attempt 1 is reported, although
-/// the parent had given it up, because the parent may be adopting it again at this moment.
+/// The attempt that does not continue is reported as evicted. That may seem unnecessary for attempt
+/// 1, which the parent has already given up, but the parent may be adopting it at this moment.
 pub(crate) fn resolve_precedence(
     now: Time,
     leases: &mut SiteLeases,
@@ -165,6 +166,7 @@ pub(crate) fn report_running_attempt(
     out: &mut Vec<Effect>,
 ) {
     if let Some(link) = parents.link_to(held.attempt.key.master) {
+        // Mark the list as incomplete, so that the parent does not give up the unlisted attempts.
         let frame = Inventory {
             held: vec![held],
             last: false,

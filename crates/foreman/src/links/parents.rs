@@ -1,13 +1,11 @@
 //! Handles the foreman's parents (masters and other foremen): accepts their assignments, and
 //! resends the site's results and leases after a reconnect.
 //!
-//! Terms used in this file:
+//! Each master is *routed* through one parent: the master itself, or a foreman in between. The
+//! routes and the unacknowledged results are kept in the *spool*, the foreman's durable state.
 //!
-//! - A *template* holds the settings that many tasks share.
-//! - A master's *epoch* is a number that increases when the master restarts.
-//! - The *spool* is the foreman's durable state, which includes the unacknowledged results.
-//! - A master's *reserve* is a set of tasks that the site may start while that master is
-//!   unreachable.
+//! While a master is unreachable, the site may start tasks from that master's *reserve*, a set of
+//! tasks that it holds for this purpose.
 
 use muster_proto::limits::TEMPLATES_PER_MASTER_MAX;
 use muster_proto::machine::{Gate, Output};
@@ -46,8 +44,7 @@ impl Foreman {
         if let Some(activity) = &mut self.activity {
             activity.report(&self.leases, &self.links, out);
         }
-        // Send the offer before the results, because the parent needs it to decide how to retry
-        // failed tasks.
+        // Give back the stranded leases, which no child can run.
         losses::return_stranded(
             &mut self.leases,
             &mut self.cache,
@@ -55,6 +52,8 @@ impl Foreman {
             &self.offers,
             self.journal.spool(),
         );
+        // Send the offer (the site's resources) before the results, because the parent needs it to
+        // decide how to retry failed tasks.
         self.send_offer(out);
         send_results(&self.journal, link, &peer, out);
         retention::send_retained(&self.links.parents, &self.journal, link, &peer, out);
@@ -100,7 +99,8 @@ impl Foreman {
         muster_sched::send_inventory(link, held, settled, Gate::Durable(self.journal.last()), out);
     }
 
-    /// Accepts the templates and leases in an `Assign` frame.
+    /// Accepts the leases in an `Assign` frame, and their templates (the settings that many tasks
+    /// share).
     pub(crate) fn accept_assignment(
         &mut self,
         now: Time,
@@ -154,7 +154,8 @@ impl Foreman {
     }
 
     /// Routes a master through the parent at `link`. Returns `false` if the sender is not a parent,
-    /// or if `epoch` is older than the master's latest known epoch.
+    /// or if `epoch` is older than the master's latest known epoch. The epoch increases each time
+    /// the master restarts.
     pub(crate) fn accept_master(
         &mut self,
         link: LinkId,

@@ -1,7 +1,7 @@
 //! Tests for tasks submitted with `--delay`, a minimum interval between starts. The master must
 //! permit each start, even of a speculative (duplicate) run, and then waits until the foreman
-//! reports the start. So the foreman returns a lost task instead of restarting it on another
-//! worker.
+//! reports the start. Restarting a lost task on another worker would be a start without a permit,
+//! so the foreman returns the task to the master instead.
 //!
 //! `first(n)` is the first attempt at task `n`.
 
@@ -28,6 +28,7 @@ fn the_start_of_a_permitted_speculative_run_is_reported() {
 fn a_permit_that_finds_no_slot_does_not_keep_the_master_waiting() {
     let (mut harness, master, _) = site_with_started_task();
     permit_speculative_run(&mut harness, master);
+    // The only worker is busy, so nothing starts. The foreman reports a start anyway.
     assert!(was_start_reported(&mut harness, master));
 }
 
@@ -52,6 +53,8 @@ fn a_started_task_that_a_child_refuses_later_goes_back_to_the_master() {
     harness.lose(child, first(1), Loss::NotServed);
 
     assert_eq!(harness.take_summary(other).assigned, []);
+    // The loss becomes `Evicted`, because `NotServed` would say that the whole site refuses the
+    // task.
     assert_eq!(
         harness.take_summary(master).lost,
         [(first(1), Loss::Evicted)]

@@ -31,6 +31,7 @@ pub fn warn_of_failed_outputs(start: &RunStart, ensemble: &Ensemble) -> Option<S
     // Ignore unreadable records here. They are reported later, when the command writes its own
     // record.
     let mut suspects = find_suspect_outputs(&super::dirs::state().ok()?, start).ok()?;
+    // Ignore files that this command writes itself, as declared outputs or with `>`.
     suspects.retain(|_, file| !ensemble.is_declared_output(&file.name));
     if suspects.is_empty() {
         return None;
@@ -129,6 +130,7 @@ fn read_run(record: &mut RunRecord) -> Result<(Vec<SuspectOutput>, Vec<SuspectOu
         } else if let RunEntry::Task(task) = entry {
             let outputs = declared_outputs.remove(&task.number).unwrap_or_default();
             if task.failure.is_some() {
+                // The downloaded files come first in `delivered`, and only they have a size.
                 let returned = task.delivered.into_iter().take(task.delivered_bytes.len());
                 // If `result` already existed, the output of the failed task 7 may have been saved
                 // as `result.t7`. Flag the outdated `result`, which is what later commands read.

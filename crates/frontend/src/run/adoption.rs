@@ -1,5 +1,7 @@
 //! Lets a resumed run *adopt* the unfinished work of earlier commands instead of running it again:
 //! tasks that are still at a master, and undelivered results on this host.
+//!
+//! A task has a *number* (`u64`) within its run, and an id (`TaskId`) at its master.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -36,8 +38,8 @@ pub(super) struct Adoption {
     pub unsuccessful: TaskSet,
     /// The number and id of each task that has finished at this master and is not run again.
     pub finished_tasks: Vec<(u64, TaskId)>,
-    /// The run number and record entries of each task that is not run again. Needed by
-    /// `muster.map`, which returns the results of these tasks too.
+    /// For each task that is not run again, the number of the earlier run and the task's entries in
+    /// that run's record. Needed by `muster.map`, which returns the results of these tasks too.
     pub finished_entries: BTreeMap<u64, (u64, PlannedTask, TaskEntry)>,
     /// Tasks of an earlier local run whose results may still be on this host. Each value is that
     /// run and the task's number in that run.
@@ -132,7 +134,7 @@ pub(super) async fn adopt(
     if client.supports_updates() {
         update_options(client, plan, observer).await?;
     } else if !adoption.with_other_jobs_limit.is_empty() {
-        apply_limit(client, adoption, observer).await?;
+        apply_jobs_limit(client, adoption, observer).await?;
     }
     let mut adopted = recover(client, plan).await?;
     adopted.tasks.append(&mut plan.adoption.to_adopt);
@@ -223,7 +225,7 @@ async fn update_options(
 
 /// Cancels the waiting tasks that have a different `--jobs`, so that they are resubmitted with the
 /// new limit. Used for older masters, which cannot update tasks.
-async fn apply_limit(
+async fn apply_jobs_limit(
     client: &Client,
     adoption: &mut Adoption,
     observer: &mut dyn RunObserver,

@@ -114,11 +114,13 @@ impl<'a> Delivery<'a> {
         let (mut acknowledged, mut unplaced_tasks) = (Vec::new(), Vec::new());
         for (outcome, streams) in outcomes.iter().zip(streams) {
             let id = outcome.task;
-            let (route, saved) = (&routes[&id], unplaced.remove(&id));
+            // `Some` if the task has unplaced outputs. It holds their local copies, if any.
+            let unplaced_copies = unplaced.remove(&id);
+            let route = &routes[&id];
             let task = DeliveredTask {
                 outcome,
                 output_dir: &route.dir,
-                is_placed: saved.is_none(),
+                is_placed: unplaced_copies.is_none(),
                 was_printed: submitter
                     .as_ref()
                     .and_then(|submitter| submitter.adopted.get(&id))
@@ -133,15 +135,15 @@ impl<'a> Delivery<'a> {
                 submit: None,
             };
             let files = self.take_files(&task, &mut recorder)?;
-            // If outputs are unplaced, leave the result at a shared master for a later command.
+            // A shared master outlives this command, so it can keep a result with unplaced outputs.
             if self.policy.master_use == MasterUse::Shared && self.unplaced.tasks.contains(id) {
                 unplaced_tasks.extend(client.identify(id));
             } else {
                 acknowledged.push(id);
                 let unstored = super::unstored::kept_outputs(outcome);
                 unplaced_tasks.extend(unstored.as_ref().and(client.identify(id)));
-                let saved = saved.flatten().filter(|_| outcome.is_done()).or(unstored);
-                recorder.add(route.place, &task, &streams, files, saved);
+                let copies = unplaced_copies.flatten().filter(|_| outcome.is_done());
+                recorder.add(route.place, &task, &streams, files, copies.or(unstored));
             }
             let submit = task
                 .row
@@ -216,8 +218,8 @@ impl<'a> Delivery<'a> {
         }
         let master_records = list_tasks(self.client, &tasks_to_list).await?;
         for (task, route) in &mut routes {
-            // Convert to `(seconds, nanoseconds)`, using the end of the millisecond in which the
-            // master accepted the task.
+            // If the submit time is not known locally, take it from the master's record. Convert it
+            // to `(seconds, nanoseconds)`, rounding up to the end of the millisecond.
             let submitted = master_records
                 .get(task)
                 .and_then(|record| record.submitted_ms);

@@ -1,5 +1,5 @@
-//! Tests that task states can be queried without the event log, so that exit codes are reliable,
-//! and that each user receives only their own outcomes.
+//! Tests that the master knows the states of its tasks without the event log, because the exit
+//! codes of commands depend on them. Also tests that each user receives only their own outcomes.
 
 use muster_master::LogRequest;
 use muster_proto::limits::FAILED_TASK_AGE_MAX;
@@ -57,6 +57,8 @@ fn the_states_of_delivered_tasks_are_known_after_a_week_and_a_restart() {
         (7..=8, Open, false, false),
     ];
     assert_eq!(actual.collect::<Vec<_>>(), expected);
+    // A task list is read from the event log. The master adds the unsuccessful and undelivered
+    // tasks, in case the log lacks them. Tasks 1 and 2 are neither.
     harness.receive(
         user,
         Explain {

@@ -43,8 +43,8 @@ pub fn node_worker(args: &NodeWorkerArgs) -> Result<ExitCode, CommandError> {
         .node
         .or_else(|| NODE_INDEX_VARIABLES.into_iter().find_map(parse_variable));
     let name = format!("{}-{}", host_name(), node.unwrap_or_else(std::process::id));
-    // Only the first process on a node starts a worker, because with `mpiprocs`, `pbsdsh` starts
-    // several processes per node.
+    // Only the first process on a node starts a worker, because PBS's launcher `pbsdsh` starts
+    // several processes per node if the job requests `mpiprocs`.
     if !dir.claim(&name, || {
         HostCapacity::of(&Grant::of_only_worker(Resources::default())).with_cores_max(args.slots)
     })? {
@@ -79,8 +79,8 @@ pub fn node_worker(args: &NodeWorkerArgs) -> Result<ExitCode, CommandError> {
 fn start_worker(args: &NodeWorkerArgs, plan: NodePlan, name: &str) -> std::io::Result<Child> {
     let mut worker = Command::new(env::current_exe()?);
     worker.args(["worker", &plan.parent, "--site", &plan.site, "--name", name]);
-    // `--requested=0,0,0` marks the worker as part of a batch job, without stating the job's size.
     worker.args(["--share", "none", "--parent-timeout", PARENT_TIMEOUT]);
+    // `--requested=0,0,0` marks the worker as part of a batch job, without stating the job's size.
     worker
         .arg("--requested=0,0,0")
         .args(plan.is_pinned.then_some("--pin"));

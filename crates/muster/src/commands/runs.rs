@@ -188,7 +188,7 @@ impl RunSummary<'_> {
         match self.ok + self.failed {
             ended if ended == self.run.start.tasks => "ended",
             _ if self.run.is_running => "running",
-            // Only `muster run` records a job log path, so this is a `muster submit`.
+            // Only `muster run` records a job log path, so an empty path means `muster submit`.
             _ if self.run.start.job_log.is_empty() => "submitted",
             _ => "incomplete",
         }

@@ -30,7 +30,7 @@ pub(super) struct MasterCatalog {
     pub client: CatalogClient,
     /// The addresses to register.
     addresses: OwnAddresses,
-    /// The replica addresses, which the master passes on to its foremen and workers.
+    /// The catalog's addresses, which the master passes on to its foremen and workers.
     pub address_book: AddressBook,
     /// The catalog's entry under the project's name at startup.
     name_lookup: NameLookup,

@@ -124,7 +124,7 @@ pub enum ParentSource {
     /// Look up a foreman at the worker's site in the catalog, or else the master of a matching
     /// project.
     Catalog(Discovery, NamePattern),
-    /// The caller locates the parent, and publishes its current address on this channel.
+    /// Follow the addresses on this channel, where the caller publishes the parent's location.
     Followed(watch::Receiver<Vec<Parent>>),
 }
 
@@ -317,7 +317,7 @@ pub struct ParentState {
     pub has_results: AtomicBool,
 }
 
-/// Returns an observer that also keeps `parent_state` up to date.
+/// Wraps `inner` in an observer that also keeps `parent_state` up to date.
 fn observe_parent(
     mut inner: Option<Observer<Worker>>,
     parent_state: Option<Arc<ParentState>>,
@@ -441,6 +441,7 @@ fn drain_timeout(worker: &Worker) -> std::time::Duration {
 }
 
 /// Hashes the effective user id and the search path variables, such as `PATH` and `PYTHONPATH`.
+/// Workers with different hashes may find different programs, even on the same host.
 fn hash_search_paths() -> u64 {
     use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
     let paths = std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().ends_with(b"PATH"));

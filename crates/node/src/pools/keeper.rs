@@ -92,8 +92,8 @@ pub trait ParentLink {
         pools: Pools,
     ) -> impl Future<Output = Result<SiteAnswer, CommandError>>;
 
-    /// Returns the `Pace`, which times the keeper's polling rounds, if the parent wakes it when new
-    /// tasks arrive. Without such wake-ups, even idle pools must keep polling at the full rate.
+    /// Returns the polling timer through which the parent wakes the keeper when new tasks arrive.
+    /// `None` means that the parent cannot do so, and even idle pools must poll at the full rate.
     fn pace(&self) -> Option<Arc<Pace>> {
         None
     }
@@ -214,6 +214,8 @@ fn manage_pool(parent: &PoolParent, dir: &PoolDir, site_state: &SharedSite) {
     lock(site_state).remove(&name);
 }
 
+/// Runs a pool's polling rounds. Stores the pool's name in `name`, so that the caller can remove
+/// the pool from `site_state` even after an error.
 fn try_manage_pool(
     parent: &PoolParent,
     dir: &PoolDir,
@@ -368,6 +370,7 @@ fn list_jobs(definition: &Definition, pool: &mut Pool) -> Result<JobListing, Str
                 cluster: cluster.clone(),
                 ..job
             })),
+            // An ssh or local pool is listed host by host, so the error affects only this host.
             (Err(_), Some(host)) => {
                 listing.silent_hosts.insert(host);
             }

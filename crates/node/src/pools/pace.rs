@@ -46,6 +46,7 @@ impl Pace {
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
+/// The number of consecutive idle rounds after which polling slows down.
 const IDLE_ROUNDS_MIN: u32 = 5;
 
 /// Polling interval while idle. A foreman or master of release 0.5 does not announce new tasks, so

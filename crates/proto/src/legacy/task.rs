@@ -110,7 +110,7 @@ impl TaskBody {
         downgrade_files_to_v1(&mut self.inputs, &mut self.outputs);
     }
 
-    /// Lets required outputs exist before the task starts.
+    /// Accepts a required output even if it already existed when the task started.
     ///
     /// Wire version 8 resumes a task by sending the outputs that an earlier attempt saved as
     /// inputs. These files are therefore in the sandbox from the start, and must still count as
@@ -276,7 +276,7 @@ impl From<&model::TaskBody> for TaskBody {
         let predecessor_outputs = body
             .made_inputs()
             .iter()
-            .map(|predecessor_outputs| &predecessor_outputs.files);
+            .map(|made_input| &made_input.files);
         for added_files in
             predecessor_outputs.chain(body.checkpoint().map(|checkpoint| &checkpoint.files))
         {

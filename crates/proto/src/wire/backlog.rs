@@ -19,7 +19,8 @@ pub struct Backlog {
     pub free_cores: u32,
     /// The tasks; at most `limits::RECALLED_MAX`.
     pub tasks: Vec<TaskId>,
-    /// What the site can start immediately. Since version 12, as a tagged field after the payload.
+    /// What the site can start immediately. Serde skips it, because it is sent as a tagged field
+    /// after the payload (since wire version 12).
     #[serde(skip)]
     pub startable: Option<Startable>,
 }
@@ -30,9 +31,8 @@ pub struct Startable {
     /// The free resources of the workers that have most to spare. Excludes workers that are
     /// reserved for a waiting task.
     pub shapes: Vec<FreeShape>,
-    /// The tasks that cannot use these workers despite enough free resources, for example because
-    /// the workers lack a feature or have too little time left. Tasks are identified by their
-    /// template, the settings that they share.
+    /// The templates (shared settings) whose tasks cannot use these workers despite enough free
+    /// resources, for example because the workers lack a feature or have too little time left.
     pub unfit: Vec<TemplateId>,
 }
 

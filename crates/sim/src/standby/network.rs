@@ -10,7 +10,7 @@ use muster_standby::Step;
 use super::disk::Record;
 
 pub(super) const HOSTS: usize = 3;
-/// The catalog's index among the hosts.
+/// The catalog's index in the network. It follows the indexes of the hosts.
 pub(super) const CATALOG: usize = HOSTS;
 
 #[derive(Clone, Debug)]
@@ -18,8 +18,8 @@ pub(super) enum Message {
     /// A standby asks for replication, giving its journal position and the files that it has.
     Request(Option<MirrorPosition>, BTreeSet<Digest>),
     Progress(Progress),
-    /// The primary accepts the request, giving the ID of the standby's copy and the epoch, which
-    /// increases each time a primary starts.
+    /// The primary accepts the request, giving the ID of the replication stream and its own epoch.
+    /// The epoch increases each time a primary starts.
     Start(MirrorId, Epoch),
     Signal(Signal),
     /// One replicated change: a journal record, a new file or a file deletion.

@@ -85,6 +85,7 @@ const FILE_BYTES_MAX: u64 = 64 << 10;
 mod tests {
     use super::*;
 
+    /// Tests guarantee X10 in `docs/reference/guarantees.md`.
     #[test]
     fn x10_truncated_legacy_redo_log_restores_complete_entries() {
         let entry = |contents: &[u8; 3]| {

@@ -173,8 +173,8 @@ impl Replay {
         let tail_state = self.segment.examine_tail(self.next_lsn)?;
         // Find out whether records are missing here. For example, if reading stopped after record 7
         // but the next segment starts with record 10, then records 8 and 9 were committed, and
-        // `acknowledged_end` is 10. In the last segment, the manifest's last durable record serves
-        // as the evidence.
+        // `acknowledged_end` is 10. If there is no next segment, compare with `manifest.lsn`, a
+        // record that is known to have been committed.
         let acknowledged_end = match &self.next_segment {
             Some(next_segment) => Some(next_segment.header.lsn),
             None if self.manifest.lsn >= self.next_lsn => Some(Lsn(self.manifest.lsn.0 + 1)),

@@ -5,11 +5,14 @@
 //! [`Link::connect_tcp`] for it. The process that has dialled the link also dials the TCP stream,
 //! so a site still needs only outbound connections.
 //!
+//! The dialer proves which transfer the TCP stream belongs to with a token, which both ends derive
+//! from the QUIC session. The set-up takes four steps:
+//!
 //! ```text
-//! listener -> dialer   QUIC   1 if it expects the TCP stream
-//! dialer -> listener   TCP    TLS handshake, then a token that both derive from the QUIC session
+//! listener -> dialer   QUIC   the byte 1: the TCP stream is expected
+//! dialer -> listener   TCP    TLS handshake, then the token
 //! listener -> dialer   TCP    the token again, if it and the certificate's key belong to the link
-//! dialer -> listener   QUIC   1 if the TCP stream is connected
+//! dialer -> listener   QUIC   the byte 1: the TCP stream is connected
 //! ```
 
 use std::collections::BTreeMap;
@@ -359,8 +362,8 @@ const CHECK_BYTES_MIN: usize = 16 << 20;
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a link avoids TCP after a failure.
 const TCP_RETRY_DELAY: Duration = Duration::from_secs(300);
-/// A path is lossy if QUIC has lost more than this percentage of its packets. The number of sent
-/// packets is rounded up to [`PACKETS_MIN`], so that a few early losses do not count.
+/// A path is lossy if QUIC has lost more than this percentage of its packets. The calculation
+/// assumes at least [`PACKETS_MIN`] sent packets, so that a few early losses do not count.
 const LOSS_PERCENT_MAX: u64 = 2;
 const PACKETS_MIN: u64 = 200;
 const BUFFER_BYTES: usize = 128 << 10;

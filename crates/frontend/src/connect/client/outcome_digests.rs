@@ -1,5 +1,5 @@
-//! Remembers the outcomes that a client has received, because a restored master may send a task's
-//! outcome again with different outputs.
+//! Remembers the outcomes that a client has received, because a master that was restored from a
+//! backup may run a task again, and send a second outcome with different outputs.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -82,6 +82,8 @@ mod tests {
     fn divergence_propagates_to_indirect_readers() {
         let digests = OutcomeDigests::default();
         digests.lock().diverged.insert(TaskId(1));
+        // Task 3 reads from the unaffected task 2. Task 4 reads from the diverged task 1, and
+        // task 5 reads from task 4.
         for (task, producer, expected) in [(3, 2, None), (4, 1, Some(1)), (5, 4, Some(4))] {
             assert_eq!(
                 digests.find_diverged(TaskId(task), &[TaskId(producer)]),
