@@ -113,10 +113,9 @@ impl<'a> Delivery<'a> {
         }
         let (mut acknowledged, mut unplaced_tasks) = (Vec::new(), Vec::new());
         for (outcome, streams) in outcomes.iter().zip(streams) {
-            let id = outcome.task;
+            let (id, route) = (outcome.task, &routes[&outcome.task]);
             // `Some` if the task has unplaced outputs. It holds their local copies, if any.
             let unplaced_copies = unplaced.remove(&id);
-            let route = &routes[&id];
             let task = DeliveredTask {
                 outcome,
                 output_dir: &route.dir,
