@@ -17,6 +17,7 @@ fn each_task_gets_its_rows_resources_and_number() {
     for id in 1..=150 {
         let (cores, gpus) = (1 + id / 2 % 3, u32::from(id % 7 == 0));
         writeln!(table, "{id},{cores},{gpus}").unwrap();
+        // A task that requests a GPU sees the worker's only one, device 0.
         let device = if gpus == 1 { " 0" } else { "" };
         expected.push(format!("{id} {cores}{device}\n"));
     }
@@ -105,8 +106,10 @@ fn a_bad_cell_is_named_and_nothing_runs() {
         ),
         ("--cores {cores}", r#"--cores {cores} cannot be """#),
         ("--cores {wide}", "row 2 needs 9999 cores"),
+        // The message suggests the correct spelling.
         ("--cores {coers}", "{cores}"),
         ("--gpus {devices}", "the names are {id} {cores}"),
+        // `{%}` is the placeholder for the slot number, not a column.
         ("--cores {%}", "slot"),
     ] {
         let result = host.run(format!("run --from-csv t.csv {option} -- echo {{id}}"));

@@ -1,15 +1,20 @@
 //! State that this computer keeps between commands, in the directories that `dirs` defines.
 //!
 //! Each `muster run` or `muster submit` writes a *record* of its tasks and their results below
-//! `records/`, in the file format of `lines`. `run_record` defines the record, and `stream_store`
-//! holds the tasks' stdout and stderr. `submitted_tasks` indexes the records by a master's task
-//! ids, and `run_index` by directory. `snapshots` lists the working directory of an `--in-place`
-//! run.
+//! `records/`. The main modules for storing records are:
 //!
-//! The other modules query the records. `earlier_runs` determines whether a task is done, and
-//! `deliveries` finds the task that produced a file. `recorded_tasks` looks up a master's task, and
-//! `last_submit` resolves the selectors `last` and `here`. `legacy` reads the formats of earlier
-//! releases.
+//! - `run_record`: the contents of a record.
+//! - `lines` and `legacy`: the current file format, and the formats of earlier releases.
+//! - `stream_store`: the tasks' stdout and stderr.
+//! - `snapshots`: listings of the working directory of an `--in-place` run.
+//! - `submitted_tasks` and `run_index`: indexes by a master's task id, and by directory.
+//!
+//! The main modules for querying records are:
+//!
+//! - `earlier_runs`: whether a task is already done.
+//! - `deliveries`: which task produced a file.
+//! - `recorded_tasks`: what is recorded about a master's task.
+//! - `last_submit`: which tasks `last` and `here` mean on a command line.
 
 pub mod deliveries;
 pub mod dirs;

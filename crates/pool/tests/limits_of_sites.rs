@@ -1,4 +1,5 @@
-//! Tests how a pool handles a site's limits.
+//! Tests how a pool, which starts workers as batch jobs, handles a site's limits. Unless a test
+//! changes it, a `Site` has 99 waiting one-core tasks and a pool of at most four workers.
 //!
 //! Most tests cover guarantee S2: the pool does not waste the site's allocation. The pool learns
 //! why jobs end, requests longer jobs when needed, copes with job limits, and avoids hosts that
@@ -66,6 +67,7 @@ fn s3_a_full_pool_retires_one_job_for_a_wider_task_and_kills_no_task() {
 
     site.jobs.remove(&1);
     site.run_for(30);
+    // Its replacement, job 5, has the two cores that the task needs.
     assert_eq!(site.pool.jobs[&5].shape.cores_milli, 2_000);
     assert_eq!(site.accepted_jobs, 5);
 }
@@ -109,6 +111,8 @@ fn workers_whose_tasks_went_elsewhere_are_cancelled_but_used_workers_stay() {
 fn a_resumed_pool_cancels_the_jobs_that_cannot_connect() {
     let mut site = Site::new(BatchSystem::Slurm);
     site.run_for(60);
+    // The batch system lists the jobs as running, but no worker is connected. Only job 1 has
+    // reported a connection error.
     let listing = site.listing();
     site.pool
         .observe(site.now, &site.definition, &BTreeMap::new());
@@ -117,6 +121,7 @@ fn a_resumed_pool_cancels_the_jobs_that_cannot_connect() {
     let cancel = |site: &mut Site| site.pool.plan(site.now, &site.definition, &[]).cancel;
     assert_eq!(cancel(&mut site), [0; 0]);
 
+    // The user resumes the pool.
     site.definition.resumed += 1;
 
     assert_eq!(cancel(&mut site), [1]);
@@ -181,9 +186,9 @@ fn end_cause_is_reported_for_a_few_minutes() {
 
 #[test]
 fn time_limit_is_inferred_only_from_equal_job_lifetimes() {
-    // The lifetimes of two jobs, in seconds. Idle workers prove nothing, because an idle timeout
-    // also gives equal lifetimes.
-    for (lifetimes, is_busy, causes) in [
+    // If two busy jobs end after about the same number of seconds, the pool attributes both ends to
+    // a time limit. Idle jobs prove nothing, because an idle timeout also gives equal lifetimes.
+    for (lifetimes, is_busy, explained_count) in [
         ([100, 101], true, 2),
         ([100, 130], true, 0),
         ([10, 10], false, 0),
@@ -199,7 +204,7 @@ fn time_limit_is_inferred_only_from_equal_job_lifetimes() {
             site.jobs.clear();
         }
         site.run_for(60);
-        assert_eq!(site.causes().len(), causes);
+        assert_eq!(site.causes().len(), explained_count);
         assert!(site.causes().iter().all(|(_, cause)| *cause == TimeLimit));
     }
 }
@@ -282,6 +287,7 @@ fn no_worker_starts_on_an_excluded_host() {
         .map(str::to_owned)
         .into();
     let mut site = Site::new(BatchSystem::Ssh { hosts });
+    // The pool runs on `head`, so excluding that name also excludes `localhost`.
     "head".clone_into(&mut site.pool.own_host);
     site.tasks.excluded = vec!["a".to_owned(), "head".to_owned()];
     site.run_for(60);
@@ -292,8 +298,8 @@ fn no_worker_starts_on_an_excluded_host() {
 #[test]
 fn pool_stops_submitting_when_workers_land_on_excluded_hosts() {
     let alias = vec!["alias".to_owned()];
-    // Idle workers suggest an excluded host. On PBS the pool tries a second job, because that job
-    // may land on another node.
+    // A worker that stays idle while the task waits is probably on the host that the task excludes.
+    // On PBS the pool tries a second job, because that job may land on another node.
     for (system, jobs) in [
         (BatchSystem::Pbs, 2),
         (BatchSystem::Ssh { hosts: alias }, 1),
@@ -319,17 +325,19 @@ fn node_count_is_parsed_from_pbs_options() {
         Some(3)
     );
     assert_eq!(nodes("-l nodes=2:ppn=4"), Some(2));
+    // A single node gives `None`. `place=pack` puts all four chunks on one node.
     assert_eq!(nodes("-l select=1:ncpus=128:mpiprocs=128"), None);
     assert_eq!(nodes("-l select=4:ncpus=1 -l place=pack"), None);
-    let other = Definition {
+    let conflicting = Definition {
         nodes: Some(2),
         ..pbs("-l select=3")
     };
-    assert!(other.check_options().is_err());
+    assert!(conflicting.check_options().is_err());
 }
 
 #[test]
 fn whole_node_pbs_job_requests_the_smallest_node_size() {
+    // Node a has the fewest cores and node c the least memory. The empty node b is ignored.
     let stdout = "a\n  resources_available.mem = 64gb\n  resources_available.ncpus = 32\n\n\
                    b\n  resources_available.mem = 0kb\n  resources_available.ncpus = 0\n\n\
                    c\n  resources_available.mem = 33554432kb\n  resources_available.ncpus = 48\n";

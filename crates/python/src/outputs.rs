@@ -8,17 +8,20 @@ use pyo3::prelude::*;
 
 use crate::errors::value_error;
 
-/// An output as Python passes it: (sandbox name, local path, is required, mode). The path is `None`
+/// An output as Python passes it: (sandbox name, local path, is required, when). The path is `None`
 /// if the file is not downloaded.
 ///
-/// The modes `always`, `success` and `failure` say when the file is returned. `present` also
-/// accepts a file that existed before the task ran, and `site` keeps the file at the worker's site.
+/// `when` is one of:
+///
+/// - `always`, `success` or `failure`: after which outcomes of the task the file is returned.
+/// - `present`: like `always`, but also accepts a file that existed before the task ran.
+/// - `site`: like `success`, but the file stays at the worker's site.
 pub type Output = (String, Option<PathBuf>, bool, String);
 
 /// Converts a Python output tuple to the queue's type.
 ///
 /// # Errors
-/// Fails if the mode is unknown.
+/// Fails if `when` has an unknown value.
 pub fn parse_output((name, path, is_required, when): Output) -> PyResult<NewOutput> {
     let need = match (is_required, when == "present") {
         (true, true) => OutputNeed::Present,

@@ -50,7 +50,8 @@ impl Clock {
     }
 }
 
-/// Returns wall time in milliseconds since 1970, or zero on a clock set before that. It may jump either way.
+/// Returns wall time in milliseconds since 1970, or zero on a clock set before that. Wall time may
+/// jump forwards or backwards.
 #[expect(
     clippy::disallowed_methods,
     reason = "the only place that reads the wall clock"

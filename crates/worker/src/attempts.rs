@@ -1,17 +1,17 @@
 //! The life of an attempt at a worker: staging (fetching its inputs), waiting for resources, and
-//! running. A *run* is one execution of the attempt by the task runner. A run that is queued in a
-//! busy slot can be *recalled*, that is, taken back before it starts. A task consists of a
-//! *template*, the settings that it shares with other tasks, and its own *body*.
+//! running.
 //!
 //! An attempt goes through these methods. The crate documentation has a diagram of its stages.
 //!
-//! 1. `accept` takes it from the parent, and `staging` requests its inputs.
+//! 1. `accept` takes it from the parent, and the `staging` module requests its inputs.
 //! 2. `add_input` counts the arriving inputs, and `finish_staging` lets the attempt wait for
 //!    resources.
-//! 3. `start_runs` gives it a free slot, or queues it behind a short attempt (`slot_queue`).
-//!    `send_to_runner` passes it to the task runner.
-//! 4. `finish_run` reports its end. An attempt that was recalled from a slot's queue, or found the
-//!    disk full (`full_disk`), waits again and keeps its attempt number.
+//! 3. `start_runs` gives it a slot (a share of the worker's resources), or queues it behind a short
+//!    attempt in a busy slot. `send_to_runner` hands it to the task runner as a new *run*.
+//! 4. `finish_run` reports the end of the run.
+//!
+//! One attempt can have several runs. It returns to step 3 if its run finds the disk full (see
+//! `full_disk`), or is *recalled* from a slot's queue before it starts (see `slot_queue`).
 //!
 //! An attempt's inputs are pinned in the cache from step 1 until `end_attempt`. The exception is a
 //! *parked* attempt, which waits for disk space without holding its inputs.
@@ -41,6 +41,7 @@ use crate::{Effect, RunId, RunnerCommand, StartRun, Worker};
 /// The maximum number of waiting attempts that one tick skips because they do not fit. This bounds
 /// the work per tick.
 const SKIPPED_MAX: usize = 64;
+
 /// A position in the order in which attempts start: by priority, then by arrival.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct StartPosition {
@@ -53,7 +54,9 @@ pub(crate) struct StartPosition {
 #[derive(Debug)]
 pub(crate) struct ActiveAttempt {
     pub attempt_no: AttemptNo,
+    /// The settings that the task shares with other tasks.
     pub template: Arc<Template>,
+    /// The task's own settings.
     pub body: TaskBody,
     arrival: u64,
     pub stage: AttemptStage,
@@ -365,16 +368,15 @@ impl Worker {
         let abandoned = self.abandoned_in_place.remove(&run);
         let Some(key) = self.slots.remove(now, run) else {
             if let Some(AttemptEnd::Ran(run_result)) = end {
-                // The attempt was dropped, but it ran in place (in a directory of the user instead
-                // of a sandbox). If another attempt used that directory at the same time, the
-                // task's files may be corrupt, so the parent must still be told.
+                // A dropped attempt is reported in only one case: it ran in place (in the user's
+                // directory instead of a sandbox) while another attempt used the same directory.
+                // The task's files may then be corrupt.
                 if let Some(attempt) = abandoned
                     && run_result.has_overlapped()
                 {
                     return self.report_run(attempt, run_result);
                 }
-                // The attempt was dropped, but its run finished before the kill. Let the cache
-                // evict its files.
+                // Otherwise the result is not needed, so let the cache evict its files.
                 run_result
                     .files()
                     .for_each(|file| self.add_unneeded_file(file));
@@ -386,12 +388,12 @@ impl Worker {
         };
         let id = attempt.id(key);
         let stop = attempt.stop;
-        // `end` is `None` here if the run was recalled. If the task's options have also changed,
-        // give the attempt back to the parent.
+        // If the run was recalled (`end` is `None`) and the task's options have changed, give the
+        // attempt back to the parent.
         let end = end.or(attempt
             .has_changed_options
             .then_some(AttemptEnd::Lost(Loss::Returned)));
-        // A recalled run waits for another slot, unless it was told to exit.
+        // Any other recalled attempt waits for another slot, unless it was told to exit.
         let Some(mut end) = end.or(stop.map(|_| AttemptEnd::Lost(Loss::Evicted))) else {
             return self.wait_for_resources(key);
         };
@@ -462,7 +464,7 @@ impl Worker {
                 if attempt.template.in_place.is_some() {
                     self.abandoned_in_place.insert(run, attempt.id(key));
                 }
-                // A queued run may start before the kill reaches its supervisor, so its inputs must
+                // A queued run may start before the kill command takes effect, so its inputs must
                 // not be evicted yet.
                 if self.slots.abandon(run) {
                     let inputs = inputs(&attempt.template, &attempt.body).into_values();
@@ -609,24 +611,22 @@ impl ActiveAttempt {
     /// Builds the task runner's command for this attempt.
     fn to_start_command(&self, key: TaskKey, run: RunId, after: Option<RunId>) -> StartRun {
         let template = &self.template;
-        let task_specific = &self.body.argv;
+        let own_argv = &self.body.argv;
         // For a function call, the command starts the server and the task's arguments are the call.
         // Otherwise the task's own command line, if any, replaces the template's.
         let (argv, call) = match &template.command {
-            Command::Call(server) => (server.clone(), Some(task_specific.clone())),
-            command if task_specific.is_empty() => {
-                (command.argv().cloned().unwrap_or_default(), None)
-            }
-            Command::Exec(_) | Command::Noop => (task_specific.clone(), None),
+            Command::Call(server) => (server.clone(), Some(own_argv.clone())),
+            command if own_argv.is_empty() => (command.argv().cloned().unwrap_or_default(), None),
+            Command::Exec(_) | Command::Noop => (own_argv.clone(), None),
         };
         let software = self.body.software.as_ref().or(template.software.as_ref());
         // A task's own input overrides a template input of the same name, except that all archives
         // are unpacked. Inputs produced by other tasks override both.
-        let task_specific = self.body.inputs.iter();
-        let task_specific = task_specific.filter(|input| input.kind != InputKind::Archive);
-        let task_specific: BTreeSet<&RelPath> = task_specific.map(|input| &input.name).collect();
+        let own_inputs = self.body.inputs.iter();
+        let own_inputs = own_inputs.filter(|input| input.kind != InputKind::Archive);
+        let own_input_names: BTreeSet<&RelPath> = own_inputs.map(|input| &input.name).collect();
         let is_replaced = |input: &&InputFile| {
-            input.kind != InputKind::Archive && task_specific.contains(&input.name)
+            input.kind != InputKind::Archive && own_input_names.contains(&input.name)
         };
         let shared = template.inputs.iter().filter(|input| !is_replaced(input));
         let produced_inputs = self.body.made_inputs();

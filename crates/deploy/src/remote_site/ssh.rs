@@ -25,8 +25,10 @@ pub struct Ssh {
     ciphers: Option<String>,
 }
 
+/// Which control socket the commands use to share a connection.
 #[derive(Clone, Debug)]
 enum Sharing {
+    /// Muster does not manage a shared connection, and leaves this to the user's ssh configuration.
     AsConfigured,
     /// Uses the `ControlPath` from the user's ssh configuration.
     UsersSocket(String),
@@ -209,8 +211,8 @@ impl Ssh {
     }
 
     /// Builds a command that fails instead of asking for a password: its askpass script kills
-    /// `ssh`. `BatchMode` is not enough, because the separate `ssh` process for a jump host ignores
-    /// that option and would send empty passwords.
+    /// `ssh`. `BatchMode` is not enough, because a jump host is reached through a second `ssh`
+    /// process, which ignores that option and would send empty passwords.
     fn without_prompts(&self, line: SshLine, arguments: &[String]) -> io::Result<Command> {
         let script = private_dir()?.join("askpass");
         if !script.exists() {
@@ -300,6 +302,7 @@ impl SshFailure {
     }
 }
 
+// Fragments of ssh's error messages, separated by `|`.
 const LOGIN_FAILURE_TEXTS: &str = "Permission denied (|Permission denied, |Permission denied: ssh|authentication failures|Host key verification failed";
 const NETWORK_FAILURE_TEXTS: &str = "connect to host|Could not resolve hostname|exchange_identification|banner exchange|\
     open failed: connect failed|System is booting up";
@@ -317,6 +320,7 @@ mod tests {
 
     #[test]
     fn failures_are_classified_as_network_login_or_unknown() {
+        // A failed login at a jump host also causes a network message. The login failure wins.
         let jump = "me@jump: Permission denied (password).\nkex_exchange_identification: Connection closed by remote host";
         for (messages, failure) in [
             (

@@ -22,7 +22,7 @@ use crate::{pipelines, process_tree};
 
 impl SlotSupervisor<'_> {
     /// Waits until the task has ended and all its processes are dead. A reusable function server is
-    /// left running.
+    /// left running. Returns whether the link to the worker is still open.
     pub(super) fn wait_for_end(
         &mut self,
         run: &RunSpec,
@@ -35,8 +35,8 @@ impl SlotSupervisor<'_> {
             self.measure_space();
         }
         if let (Some(_), Some((_, exit_time))) = (&program.stop, &mut program.exit) {
-            // Move the exit time to now, so that the run time includes the grace period used by the
-            // task's other processes.
+            // The task was told to stop, and its other processes may have taken longer to exit than
+            // its main program. Count that time as run time too.
             *exit_time = self.clock.now();
         }
         self.disarm_if_childless()?;
@@ -110,8 +110,8 @@ impl SlotSupervisor<'_> {
                 let grace = program.grace_for_periodic_stop(&reason);
                 program.stop(reason, grace);
             }
-            // Note pipeline filters such as `tee` now, because a batch system's SIGTERM would kill
-            // them before they can be listed.
+            // A batch system's SIGTERM kills pipeline filters such as `tee`, which loses output.
+            // Record now whether the task has any, because they cannot be found once they are dead.
             if !program.has_filters && program.stop.is_none() {
                 program.has_filters = !find_pipeline_filters(run)?.is_empty();
             }
@@ -127,8 +127,9 @@ impl SlotSupervisor<'_> {
         }
     }
 
-    /// Reaps exited children, and returns whether the task's last process has exited. Processes
-    /// that outlive the program get a short delay or the grace period to exit.
+    /// Reaps exited children, and returns whether the task's last process has exited. Survivors
+    /// get the rest of the grace period if the task is being stopped, and otherwise
+    /// `survivor_grace`.
     fn reap_children(&mut self, run: &RunSpec, program: &mut RunningProgram) -> io::Result<bool> {
         sys::drain_signals(self.child_signals.as_fd());
         let remaining_children = program.reap_all()?;
@@ -246,9 +247,8 @@ impl SlotSupervisor<'_> {
         self.guard.disarm()
     }
 
-    /// Lets the supervisor die together with its parent process again. It has to outlive its parent
-    /// only while there are processes to kill, so this does nothing while a function server is
-    /// running.
+    /// Disarms `guard`, unless a function server is still running. While the guard is armed, this
+    /// process survives the death of its parent, so that it can kill its own children first.
     pub(super) fn disarm_if_childless(&mut self) -> io::Result<()> {
         if self.function_server.is_none() {
             self.guard.disarm()?;

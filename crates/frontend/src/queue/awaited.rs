@@ -2,8 +2,8 @@
 //!
 //! An application refers to a task by the *number* that its local queue has assigned. The master
 //! assigns the task's *id* only on submission. Until then, the range `first..=last` of a
-//! [`Dependency`] holds numbers. As a special case, `first == 0` means that `last` is already an
-//! id.
+//! [`Dependency`] holds numbers. A dependency on one task whose id is already known is written
+//! with `first == 0` and the id in `last`.
 
 use std::collections::BTreeMap;
 
@@ -135,6 +135,7 @@ mod tests {
             (3, 13),
             (4, 14),
             (5, 30),
+            // Number 2 gets a new id, which splits the run of ids 11 to 14.
             (2, 40),
             (7, 41),
         ] {

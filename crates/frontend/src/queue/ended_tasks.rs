@@ -1,4 +1,5 @@
-//! Converts outcomes into the finished tasks that an application receives.
+//! Turns the outcomes that a master reports into the `EndedTask` values that an application gets
+//! from its queue. This includes downloading the tasks' files.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::PathBuf;
@@ -55,7 +56,8 @@ impl OutcomeReceiver {
     ///
     /// - `Some(Some(dir))`: the result was saved to `dir` instead.
     /// - `Some(None)`: only the master has the result. The task is added to `unsaved`.
-    /// - `None`: no fallback is known, as for a task outside `muster.map`.
+    /// - `None`: no fallback is known, for example because the task was not submitted through
+    ///   Python's `muster.map`.
     fn note_unsaved(
         &self,
         result: &UnplacedResult,
@@ -236,6 +238,7 @@ fn list_files(
         let bytes = output.file.bytes;
         files.outputs.push(ReturnedOutput { name, path, bytes });
     }
+    // Add the outputs that came packed in an archive.
     for name in &streams.packed_entries {
         files.note_returned(name.as_str());
     }
@@ -258,6 +261,7 @@ fn list_files(
 }
 
 impl DownloadedFiles {
+    /// Removes the output patterns that match the returned file `name` from `unmatched`.
     fn note_returned(&mut self, name: &str) {
         self.unmatched
             .retain(|pattern| !PathPattern::new(pattern).covers(name));
@@ -267,8 +271,9 @@ impl DownloadedFiles {
 /// Maximum number of paths whose last writer is remembered.
 const LAST_WRITERS_MAX: usize = 100_000;
 
-/// Returns the names of the executable outputs that stay at a site, followed by a content reference
-/// for each output archive. See `DownloadedFiles::site_layout`.
+/// Returns what is needed, besides their contents, to recreate the outputs that stay at a site:
+/// first the names of the executable files, then a reference to each archive of symbolic links and
+/// empty directories.
 fn site_layout(run_result: &RunResult) -> Vec<String> {
     let executables = run_result
         .outputs

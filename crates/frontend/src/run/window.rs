@@ -1,19 +1,19 @@
-//! Limits the number of submitted but unfinished tasks, so that the memory use of the command and
-//! its master does not grow with the size of the run.
+//! Limits the number of submitted but unfinished tasks, so that the memory use of the client and
+//! the master does not grow with the size of the run.
 
 use crate::describe::ensemble::Ensemble;
 use crate::{Client, ClientError};
 use muster_proto::wire::{QueueSize, StatusReply, SubmitRefusal};
 use tokio::sync::watch;
 
-/// A sliding window over a run's tasks (rows). Any finished task admits one more, so a slow task
-/// does not block the window.
+/// A sliding window over a run's tasks, which are indexed by row. Whenever any task finishes, one
+/// more row may be submitted, so a slow task does not block the window.
 #[derive(Debug)]
 pub struct Window {
     /// How many tasks may wait at the master, in addition to the tasks that fill the workers'
     /// slots.
     backlog: u64,
-    /// The slots of the master's workers, as last reported.
+    /// How many tasks the master's workers can run at once, as last reported.
     slots: u64,
     /// The estimated size of one task in bytes. Includes the command line, and the task's settings
     /// if each task requests its own resources.
@@ -47,7 +47,8 @@ impl Window {
     /// Fails if the master cannot be reached.
     pub async fn fit_master(&mut self, client: &Client, total: u64) -> Result<(), ClientError> {
         while self.backlog > 1 {
-            // Allow for twice the window, because the last batch may overshoot it by a full window.
+            // Allow for twice the window, because tasks are submitted in batches, and the last
+            // batch may overshoot the window's end by a full window.
             let tasks = total.min(2 * self.backlog);
             let size = QueueSize::of(tasks, tasks * (self.command_bytes + FILE_LIST_BYTES));
             match client.check_room(size).await {
@@ -92,7 +93,7 @@ impl Window {
 /// Maximum backlog. This is seconds of work at the highest dispatch rates, and takes some tens of
 /// megabytes at the master.
 const BACKLOG_MAX: u64 = 65_536;
-/// Minimum backlog: twice the number of slots that a command's local workers can have.
+/// Minimum backlog: twice the number of slots that a local run's own workers can have.
 const BACKLOG_MIN: u64 = 2_000;
 /// The target for the total size of the backlog's command lines.
 const COMMAND_BYTES_MAX: u64 = 32 << 20;

@@ -29,7 +29,7 @@ use crate::{DurableState, Effect};
 pub struct SubmitPart {
     /// The Unix time in milliseconds.
     pub at_ms: u64,
-    /// An opaque note from the client. Only set in a frame that starts or restarts the submit.
+    /// Set if this batch begins the submit, or begins it anew. Holds the client's opaque note.
     pub begins: Option<Vec<u8>>,
     /// The rows of the tasks.
     pub rows: Vec<Rows>,
@@ -39,7 +39,7 @@ pub struct SubmitPart {
 /// format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedSubmit {
-    /// The invited person, or `None` for the project's owner.
+    /// The submitter, or `None` for the project's owner.
     pub person: Option<String>,
     /// The submit's key, time and note, with one batch of its task runs.
     pub record: SubmitRecord,
@@ -238,7 +238,7 @@ impl Submits {
         })
     }
 
-    /// Adds a part that [`Submits::save`] has returned.
+    /// Restores one of the snapshot records that [`Submits::save`] has returned.
     pub fn restore(&mut self, saved: &SavedSubmit) {
         let SubmitRecord {
             key,
@@ -386,11 +386,11 @@ impl Submits {
 const SUBMIT_BYTES: usize = 256;
 /// The estimated memory use of a run.
 const RUN_BYTES: usize = 128;
-/// The maximum number of submits with open tasks in an overview.
+/// The maximum number of submits with open tasks that `submit_progress` shows.
 const OPEN_SHOWN_MAX: usize = 30;
-/// How many of the latest submits an overview shows, whether or not they have ended.
+/// How many of the latest submits `submit_progress` shows, whether or not they have ended.
 const LATEST_SHOWN_MAX: usize = 5;
 /// The maximum number of runs that are scanned to find the open or the latest submits.
 const RUNS_SEARCHED_MAX: usize = 1_000;
-/// The maximum number of task ranges per submit in an overview.
+/// The maximum number of task ranges per submit that `submit_progress` shows.
 const RANGES_SHOWN_MAX: usize = 256;

@@ -1,5 +1,7 @@
-//! Tells users which tasks exist and what their states are. Only the durable state is used, because
-//! a client's exit code 0 must mean that every task is known to have succeeded (guarantee M12).
+//! Tells users which tasks exist and what their states are.
+//!
+//! A client derives its exit code from these answers, and 0 must mean that every task is known to
+//! have succeeded (guarantee M12). The answers therefore use only state that survives a crash.
 
 use muster_proto::limits::BATCH_MAX;
 use muster_proto::outcome::Outcome;
@@ -52,8 +54,9 @@ pub(crate) fn send_states(
 }
 
 impl DurableState {
-    /// Returns the states of the tasks in `range`. Unfinished and undelivered tasks get one entry
-    /// each, and the others are grouped into ranges.
+    /// Returns the states of the tasks in `range`. A task gets its own entry if it is open
+    /// (unfinished), or if its outcome has not been delivered to a user. The other tasks are
+    /// grouped into ranges.
     fn states(
         &self,
         range: TaskRange,
@@ -86,8 +89,8 @@ impl DurableState {
                 self.unsuccessful
                     .state_of_range(task, ends.fold(submitter_range_end, TaskId::min))
             };
-            // `changed` is about lost outputs that were recomputed with different contents. Shorten
-            // the group further, so that it has the same value for all its tasks.
+            // A task's outputs have `changed` if they were lost and then recomputed with different
+            // contents. Shorten the group so that `changed` is the same for all its tasks.
             let (changed, end) = self.recomputed.state_of_range(task, end);
             next = TaskId(end.0 + 1);
             Some(StateRange {
@@ -100,7 +103,7 @@ impl DurableState {
         })
     }
 
-    /// Returns the number of failed tasks that can be retried, excluding cancelled tasks.
+    /// Returns the number of failed tasks that are kept for a retry, excluding cancelled tasks.
     pub(crate) fn count_kept_failures(&self) -> u64 {
         let cancelled = self
             .unsuccessful
@@ -130,5 +133,6 @@ pub(crate) fn state_of(outcome: &Outcome) -> KnownState {
     }
 }
 
-/// The maximum number of entries examined for one reply, which limits it to a few milliseconds.
+/// The maximum number of entries from `states` that are merged into one reply. This limits the work
+/// to a few milliseconds.
 const PARTS_PER_REPLY_MAX: usize = 1 << 18;

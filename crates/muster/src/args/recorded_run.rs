@@ -71,7 +71,7 @@ impl RecordedRunArgs {
     /// task's entry. Returns `None` if the caller should ask a master instead.
     ///
     /// If neither `--run` nor a master is given, the most recent run is used, but only if it was
-    /// local.
+    /// local, that is, started its own master.
     ///
     /// # Errors
     /// Fails if the record is unreadable or lacks the task.
@@ -130,9 +130,9 @@ fn has_local_run_just_failed() -> bool {
     })
 }
 
-/// Looks up a task in a run. A plain number such as `2` is a position in the run's arguments,
-/// whereas `t2` is the task ID from a local run's failure report. The two differ after a resume or
-/// with `--shuf`.
+/// Looks up a task in a run. The text `2` means the task for the run's second argument
+/// (`entry.number`). The text `t2` means the task with ID 2 (`entry.task`), as printed in a local
+/// run's failure report. These can be different tasks after a resume or with `--shuf`.
 fn find_task(run: &mut RunRecord, text: &str) -> Result<Option<TaskEntry>, CommandError> {
     let Ok(number) = text.strip_prefix('t').unwrap_or(text).parse::<u64>() else {
         return Ok(None);

@@ -1,11 +1,11 @@
-//! The list of all frames, and the core payloads.
+//! Lists all frames (the messages of the wire protocol), and defines the core payloads.
 //!
-//! A child (worker or foreman) receives tasks from its parent (foreman or master). A shape is one
-//! worker's cores, memory, disk and GPUs. A pool starts workers as batch jobs or over ssh.
+//! Tasks flow from a parent (master or foreman) to its children (foremen or workers). A child
+//! announces its capacity with `Offer`, receives tasks with `Assign`, and returns their results
+//! with `Reports`, which the parent confirms with `Ack`.
 //!
-//! A template holds the settings that many tasks share. A master's epoch is a counter that grows
-//! with each restart or takeover. A reserve is a set of waiting tasks that a site may start while
-//! its master is unreachable.
+//! A user adds tasks to a master with `Submit`, subscribes to them with `Watch`, receives
+//! `Outcomes`, and confirms these with `Delivered`.
 
 use std::sync::Arc;
 
@@ -132,7 +132,7 @@ frames! {
     Inventory = 7,
     /// Reports started attempts, if the parent needs them to detect stragglers or to pace starts.
     Started = 8,
-    /// Templates that will not be referred to again.
+    /// Templates (settings shared by many tasks) that will not be referred to again.
     RetireTemplates = 9,
     /// Tells a child which result files to keep and which to release.
     RetainFiles = 10,
@@ -140,7 +140,7 @@ frames! {
     Stop = 11,
     /// The time until a worker ends. Since version 3.
     TimeLeft = 12,
-    /// The number of workers that pools can still start. Since version 3.
+    /// How many more workers the pools can start, as batch jobs or over ssh. Since version 3.
     PoolCapacity = 13,
     /// The tasks for which pools may start workers. Since version 3.
     Demand = 14,
@@ -154,9 +154,10 @@ frames! {
     Pools = 18,
     /// A master has started from a copy of its state. Since version 9.
     CopyStarted = 19,
-    /// The epoch that a master needs after a takeover. Since version 9.
+    /// The epoch that a master needs after a takeover. An epoch is a counter that grows with each
+/// restart or takeover. Since version 9.
     RaiseEpoch = 20,
-    /// Attempts to checkpoint, if possible, and return. Since version 9.
+    /// Asks a child to checkpoint attempts, if possible, and give them back. Since version 9.
     Vacate = 21,
     /// Requests or permits speculative copies of slow attempts. Since version 9.
     Speculate = 22,
@@ -218,7 +219,7 @@ frames! {
     QueryStates = 54,
     /// The reply to [`Frame::QueryStates`].
     TaskStates = 55,
-    /// Asks for one of the sender's submits. Since version 9.
+    /// Looks up an earlier submit by the same user. Since version 9.
     QuerySubmit = 56,
     /// The reply to [`Frame::QuerySubmit`].
     SubmitInfo = 57,
@@ -228,7 +229,7 @@ frames! {
     Inspect = 59,
     /// The reply to [`Frame::Inspect`].
     InspectReply = 60,
-    /// The reply to a [`Frame::Submit`] with keys. Since version 10.
+    /// The reply to a [`Frame::Submit`] with idempotency keys. Since version 10.
     KeyedTasks = 61,
     /// Releases the idempotency keys of tasks. Since version 10.
     ReleaseKeys = 62,
@@ -254,7 +255,8 @@ frames! {
     DataWritten = 72,
     /// The paths of inputs that come from site storage. Since version 10.
     DataPaths = 73,
-    /// Changes a site's reserve. Since version 12.
+    /// Changes a site's reserve: the waiting tasks that the site may start while its master is
+/// unreachable. Since version 12.
     Reserve = 74,
     /// Withdraws all reserves before a master is stopped. Since version 12.
     WithdrawReserves = 75,
@@ -282,7 +284,8 @@ pub struct Hello {
     pub release: String,
 }
 
-/// The capacity of a child: the number of workers of each shape. Replaces the previous offer.
+/// The capacity of a child: the number of workers of each shape (cores, memory, disk and GPUs).
+/// Replaces the previous offer.
 ///
 /// A child that is shutting down sends an offer without shapes, so that it gets no new tasks.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -349,7 +352,8 @@ pub struct Assign {
     /// this itself: for example, all its workers may have GPUs while no other site has any.
     pub scarce: Vec<TaskId>,
     /// The resources that each person's tasks occupy at other sites, so that the foreman can base
-    /// fair sharing on project-wide usage. The owner has an empty name. Replaces the previous list.
+    /// fair sharing on project-wide usage. The project's owner has an empty name. Replaces the
+    /// previous list.
     pub usage_elsewhere: Vec<(String, Resources)>,
 }
 
@@ -463,8 +467,8 @@ pub struct HeldAttempt {
     /// The attempt's run time, including the run time of its checkpoint; zero if it has not
     /// started.
     pub run_time: Span,
-    /// The checksum of the predecessors' results that the attempt used, if it was leased before
-    /// they had finished.
+    /// A checksum of the results that the attempt used from the tasks that it depends on. Only set
+    /// if the attempt was leased before those tasks had finished.
     pub basis: Basis,
 }
 
@@ -537,8 +541,9 @@ pub struct Submit {
     pub template: Arc<Template>,
     /// The new tasks, all of which use `template`.
     pub tasks: Vec<TaskBody>,
-    /// The master groups tasks under the key `template.submit`. If this field is set, it forgets
-    /// the tasks that it has listed under that key, and begins a new list.
+    /// Set in the first frame of a user's submission, which may span several frames. The master
+    /// lists the submission's tasks under the key `template.submit`, and this field makes it begin
+    /// that list afresh.
     ///
     /// The bytes are opaque client data that the master stores with the submit, up to
     /// `limits::SUBMIT_NOTE_BYTES_MAX`.
@@ -622,7 +627,7 @@ pub enum SubmitRefusal {
     /// exist.
     #[error("an input file or a task that they depend on is missing at the master")]
     MissingFile,
-    /// The master would have more than this number of open tasks.
+    /// The master would have more than this number of open (unfinished) tasks.
     #[error("they would exceed the master's limit of {0} open tasks (--max-open-tasks)")]
     TooManyTasks(u64),
     /// The open tasks would take more than this many bytes of memory.
@@ -737,7 +742,8 @@ pub enum ExplainSubject {
 /// The reply to an [`Explain`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExplainReply {
-    /// The lines, oldest first. In a task list, the lines are JSON and have no typed value.
+    /// The lines, oldest first. For `ExplainSubject::Tasks`, each line is only JSON text, without
+    /// an `Explanation`.
     pub lines: Vec<Sentence<Explanation>>,
 }
 

@@ -58,6 +58,7 @@ fn the_rate_and_the_expected_end_follow_the_last_minute() {
     // 540 000 open tasks at 90 tasks per second.
     assert_eq!(project.remaining_s(), Some(6_000.0));
 
+    // A single blocked task makes the end unpredictable.
     project.overview.queues.push(WaitingQueue {
         tasks: 1,
         last: TaskId(1),
@@ -177,7 +178,8 @@ fn grafana_dashboard_queries_only_exported_metrics() {
 #[test]
 fn leases_beyond_slots_count_as_queued_for_older_masters() {
     let (mut project, mut status) = (LiveProject::default(), status(1, "a"));
-    // The worker's 8 slots run 8 of these 100 tasks. The other 92 add to the 500 000 queued tasks.
+    // Like an older master's status, this one has no `activity`. The worker's 8 slots run 8 of its
+    // 100 leased tasks. The other 92 add to the 500 000 queued tasks.
     (status.tasks.leased, status.links[0].leased) = (100, 100);
     project.set_overview_and_status(0, status);
     assert_eq!(
@@ -203,6 +205,7 @@ fn chart_shows_mean_per_site_and_zero_while_idle() {
         project.history.add(sample);
     }
 
+    // Divide the history into three steps of 10 days.
     let steps = stream::Steps::of(&project, None, 3).expect("there are samples");
     let running = steps.running(project.history.samples());
 
@@ -269,6 +272,7 @@ fn the_federation_warns_of_silent_sites_paused_pools_certificates_standbys_and_r
         "expires in 3.00 d",
         "out of sync: &lt;second&gt;",
         "Replica r1",
+        // Each site uses 2 of its 8 cores.
         "25.0 %",
     ] {
         assert!(page.as_str().contains(expected), "{expected}");

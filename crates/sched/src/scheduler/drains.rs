@@ -17,7 +17,7 @@ use muster_proto::{MasterId, Span, Time, WallStart};
 use super::child::Child;
 use super::{ChildId, Scheduler};
 
-/// A period during which no task starts on the children that match `name`.
+/// A period during which no task starts on the children whose host, site or own name is `name`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Drain {
     name: String,
@@ -28,10 +28,10 @@ struct Drain {
 /// The present and future drains.
 #[derive(Debug, Default)]
 pub(super) struct Drains {
-    /// The drains of each master. The drains without a master apply to all masters.
+    /// The drains of each master. The key `None` holds the site's own drains, which apply to the
+    /// tasks of all masters.
     by_master: BTreeMap<Option<MasterId>, Vec<Drain>>,
-    /// Whether a pool is waiting for any batch job to become idle in order to cancel it. See
-    /// `set_retiring_jobs`.
+    /// Whether any batch job is retiring: its pool will cancel it as soon as it is idle.
     has_retiring_jobs: bool,
     /// Whether this site has a pool that can replace workers when they exit.
     has_pool: bool,
@@ -73,7 +73,7 @@ impl Scheduler {
         self.replace_drains(Some(owner), windows, wall);
     }
 
-    /// Replaces the drains that apply to all tasks.
+    /// Replaces the site's own drains, which apply to the tasks of all masters.
     pub fn set_site_drains(&mut self, windows: &[DrainWindow], wall: WallStart) {
         self.replace_drains(None, windows, wall);
     }
@@ -116,8 +116,8 @@ impl Scheduler {
         names.into_iter().take(DRAINS_MAX).cloned().collect()
     }
 
-    /// Advances the scheduler's clock. Returns whether a drain has begun or ended, or a host on
-    /// which a class kept failing may run that class again.
+    /// Advances the scheduler's clock. Returns whether a drain has begun or ended, or a host
+    /// exclusion has expired. A host is excluded for a class whose tasks keep failing on it.
     pub fn advance_drains(&mut self, now: Time) -> bool {
         let transition = self.drains.next_transition(self.now);
         self.now = now;

@@ -1,8 +1,8 @@
 //! Simulator tests with small scenarios whose results can be calculated by hand.
 //!
-//! In a pool, `at_once` is the initial number of workers, `queue` their wait in the batch queue,
-//! `eviction` how long they run before an eviction, and `stays` for how long evicted workers are
-//! restarted. In a report, `assigned` counts attempts and `received` counts successful results.
+//! Most tests modify the scenario `TWO_WORKERS` and check the report, in which `assigned` counts
+//! attempts and `received` counts successful results. The prefix `t1_` refers to guarantee T1 in
+//! `docs/reference/guarantees.md`.
 
 use crate::run::{RunOptions, RunReport, run};
 use crate::scenario::Scenario;
@@ -65,6 +65,7 @@ fn assert_attempts_add_up(report: &RunReport) {
     );
 }
 
+/// `at_once` is the initial number of workers. The pool comes last, so appended keys apply to it.
 const TWO_WORKERS: &str = r#"
 about = "Ten tasks of a minute on two workers."
 [[master]]
@@ -124,6 +125,8 @@ fn a_fast_machine_takes_less_time() {
 
 #[test]
 fn evicted_attempts_are_counted_and_rerun() {
+    // A worker waits 10 s in the batch queue and is evicted after running for 150 s. `stays` makes
+    // the pool restart evicted workers for one day.
     let text = format!("{TWO_WORKERS}eviction = \"150s\"\nqueue = \"10s\"\nstays = \"1d\"\n");
     let report = simulate(&text, 1);
     assert!(report.is_complete);
@@ -188,6 +191,7 @@ fn partitioned_site_keeps_working_without_losses() {
         + "[[event]]\nat = \"15min\"\nlabel = \"X\"\ndo = \"cut\"\nsite = \"campus1\"\nlasts = \"4min\"\n";
     let report = simulate(&text, 3);
     assert!(report.is_complete);
+    // Each of the 80 tasks needs only one attempt.
     assert_eq!(report.assigned, 80, "{:?}", report.losses);
     assert_attempts_add_up(&report);
 }
@@ -207,6 +211,7 @@ fn crashed_master_recovers_from_its_journal() {
 fn exhausted_pool_ends_the_run_and_is_reported() {
     let report = simulate(&format!("{TWO_WORKERS}walltime = \"150s\"\n"), 1);
     assert!(!report.is_complete);
+    // Each worker finishes two tasks within its 150 s, and is not replaced.
     assert_eq!((report.assigned, report.received), (4, 4));
     let ended = report.ended_pools.iter().next();
     assert!(ended.is_some_and(|(pool, at_s)| pool == "p" && (150.0..151.0).contains(at_s)));
@@ -270,7 +275,8 @@ fn evictions_below_a_foreman_are_reported_as_evictions() {
 fn stragglers_are_judged_by_their_category() {
     let mut text = TWO_WORKERS.replace("run =", "fast_abort = 2\nrun =");
     text += "[[work]]\ncategory = \"d\"\ntasks = 20\nrun = \"3min\"\nfast_abort = 3\n";
-    // The thresholds are 2 times 60 s, and 3 times 180 s.
+    // `fast_abort = N` aborts an attempt after N times its category's usual run time. Here that is
+    // 2 times 60 s, and 3 times 180 s.
     let thresholds: Vec<_> = simulate(&text, 1).abort_lines.into_iter().collect();
     assert_eq!(
         thresholds,
@@ -322,6 +328,7 @@ fn idle_pool_keeps_min_workers() {
     );
     let report = simulate(&text, 1);
     let last = report.timeline.last().map(|point| point.workers.clone());
+    // Two workers were started, and one remains at the end.
     assert_eq!((last, report.workers), (Some(vec![1]), 2));
 }
 
@@ -509,8 +516,9 @@ fn closing_hours_and_outages_evict_all_workers() {
         report.makespan_s
     );
     assert_eq!(report.losses["evicted"], 2);
-    // Four tasks finish in each 150 s between outages. Ten tasks therefore take two cycles of 750 s
-    // plus one minute, and each outage evicts two tasks.
+
+    // Now the pool alternates between 150 s of work and a 600 s outage. In each such cycle, four
+    // one-minute tasks finish and two are evicted. Ten tasks take two cycles plus one minute.
     let text = TWO_WORKERS.to_owned() + "outages = { every = \"150s\", lasts = \"10min\" }\n";
     let report = simulate(&text, 1);
     assert!(report.is_complete);
@@ -538,6 +546,7 @@ fn hung_tasks_are_ended_by_fast_abort_and_never_without_it() {
     assert!(report.is_complete);
     assert!(report.losses["fast_abort"] > 2, "{:?}", report.losses);
     let report = run_with_hangs("");
+    // `open` counts the attempts that never ended.
     assert!(!report.is_complete && report.losses["open"] > 2);
 }
 

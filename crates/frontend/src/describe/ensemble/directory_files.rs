@@ -165,7 +165,7 @@ pub(crate) fn list_directory(path: &Path, excluded: &ExcludedPaths) -> io::Resul
 
 impl DirectoryFiles {
     /// Splits sorted files into individual uploads and archives. The largest files are uploaded
-    /// individually, up to the number that a task can list.
+    /// individually, as far as the limits on a task's list of input files allow.
     pub(crate) fn split_by_size(files: Vec<LocalFile>) -> DirectoryFiles {
         let mut large = Vec::from_iter(files.iter().enumerate());
         large.retain(|(_, file)| file.bytes > ARCHIVED_FILE_BYTES_MAX);
@@ -208,12 +208,11 @@ fn stays_inside(name: &[u8], target: &[u8]) -> bool {
 /// Groups sorted entries into archives. The boundaries depend only on the names, so a changed,
 /// added or removed file alters one archive, and only that archive is uploaded again.
 fn group_into_archives(entries: &[ArchiveEntry]) -> Vec<Vec<ArchiveEntry>> {
-    // Use a power of two. If the directory grows and the mean goes from 128 to 256, half of the
-    // boundaries then stay, because every multiple of 256 is also a multiple of 128.
+    // An archive ends after each name whose hash is a multiple of `mean_files`. That number is a
+    // power of two, so that half of the boundaries stay when it doubles in a growing directory.
     let mean_files = (entries.len() / ARCHIVES_MEAN_MAX)
         .next_power_of_two()
         .max(ARCHIVE_FILES_MEAN);
-    // An archive ends after each name whose hash is a multiple of `mean_files`.
     let is_boundary = |entry: &ArchiveEntry| {
         let [first, second, third, ..] = *blake3::hash(entry.name()).as_bytes();
         let hash = u32::from_le_bytes([first, second, third, 0]) as usize;

@@ -41,7 +41,7 @@ fn bottleneck_limits_throughput_and_is_reported() {
             5.0,
             "transfer rate",
         ),
-        // Only 95% of a link's bandwidth carries payload.
+        // Only 95% of a link's bandwidth carries payload, which leaves 4.75 MB/s.
         ("own_input=1MB site.s.link.bandwidth=5MB/s", 4.75, "link"),
         (
             "own_input=1MB site.s.link.bandwidth=5MB/s site.s.count=4 shares_link=true",
@@ -134,8 +134,8 @@ fn total_workers_includes_workers_added_by_events() {
 
 #[test]
 fn unqualified_override_does_not_match_published_figures() {
-    // `workers` is a key of `[claims]`, the table of published figures. Without the table's name,
-    // the override must be rejected.
+    // An override may normally omit its table's name. But `workers` alone must not match the key in
+    // `[claims]`, the scenario's table of published figures.
     let overrides = [("workers".to_owned(), "2".to_owned())];
     assert!(Scenario::load(CAMPUS, &overrides, &mut |_| Err(String::new())).is_err());
 }

@@ -1,11 +1,15 @@
 //! Scheduling tests with slow sites, mixed task sizes and contested resources. They check fair
 //! service order (guarantee S3), and that a slow site does not hold up other work (guarantee S4).
+//!
+//! Scenarios are TOML, with commas in place of newlines. Workers have eight cores, and `at_once` is
+//! the number of workers that a site starts with. A test's submits are named `c0`, `c1` and so on.
 
 use super::simulate_with_overrides;
 use crate::run::RunReport;
 
 #[test]
 fn s4_slow_site_delays_neither_later_nor_speculative_submits() {
+    // The far site has either slow CPUs, or a slow link that must carry large outputs.
     for (slow_site, keys) in [
         (
             site_toml("far", "1Gbit/s", "at_once = 1,speed.mean = 0.1"),
@@ -40,6 +44,7 @@ fn site_that_ran_long_tasks_is_not_mistaken_for_slow() {
     let sites = ["a", "b"]
         .map(|name| site_toml(name, "1Gbit/s", "at_once = 1"))
         .concat();
+    // Eight tasks, of which two take 720 s and the others 60 s.
     let uneven = "cores = 4,at = '1min',list = ''',run_time,60,60,720,720,60,60,60,60,'''";
     let report = simulate_submits(
         &sites,
@@ -72,8 +77,8 @@ fn s3_uncontended_gpus_do_not_reduce_core_share() {
             "tasks = 12,run = '10min',at = '30min',submitter = 'second'",
         ],
     );
-    // `second` holds both GPUs but still gets half of the 16 cores. Six of these are free for the
-    // 12 tasks, which take two rounds after a short wait.
+    // The submitter `second` holds both GPUs but still gets 8 of the 16 cores. The GPU tasks use 2
+    // of the 8, so the 12 tasks of `c2` take two rounds on 6 cores, after a short wait.
     assert!(makespan_minutes(&report, "c2") < 35);
 }
 
@@ -87,14 +92,14 @@ fn s3_share_is_project_wide_even_if_tasks_fit_one_site() {
             "tasks = 10,run = '10min',cores = 8,at = '15min',submitter = 'second'",
         ],
     );
-    // The wide site's 8 cores are less than half of all 24, so `second` may keep that whole site
-    // for ten rounds of 10 minutes.
+    // The 8-core tasks fit only the wide site. Its 8 cores are less than half of the project's 24,
+    // so their submitter may keep that whole site for ten rounds of 10 minutes.
     assert!(makespan_minutes(&report, "c1") < 120);
 }
 
 #[test]
 fn a_table_with_rising_memory_needs_few_batch_jobs() {
-    // 32 one-minute tasks that request 200, 210, ..., 510 MiB.
+    // 32 one-minute tasks that request 200, 210, ..., 510 MiB. A semicolon separates CSV columns.
     let rows = String::from_iter((20..52).map(|row| format!("60;{row}0MiB\n")));
     let report = simulate_submits(
         &site_toml(
