@@ -28,19 +28,19 @@ struct Rule {
 
 impl Rule {
     fn output(&self) -> String {
-        let name = self.number;
+        let number = self.number;
         [
-            format!("f{name}"),
-            format!("d{name}"),
-            format!("own{name}/f"),
-            format!("out/f{name}"),
+            format!("f{number}"),
+            format!("d{number}"),
+            format!("own{number}/f"),
+            format!("out/f{number}"),
         ][self.output_kind as usize]
             .clone()
     }
 
     fn text(&self) -> String {
         let Rule {
-            number: name,
+            number,
             command_version: version,
             env_value: variable,
             ..
@@ -51,11 +51,11 @@ impl Rule {
                 format!("mkdir {output} && "),
                 format!("{output}/part{version}"),
             ),
-            2 => (format!("mkdir own{name} && "), output.clone()),
+            2 => (format!("mkdir own{number} && "), output.clone()),
             _ => (String::new(), output.clone()),
         };
         format!(
-            "export V={variable}\n{output}: {inputs}\n\t{make}printenv V >> {file} && sh ../fault {name} \\$PPID && \
+            "export V={variable}\n{output}: {inputs}\n\t{make}printenv V >> {file} && sh ../fault {number} \\$PPID && \
              echo {version} \\$(find {inputs} -type f ! -name notes | sort | xargs cat | cksum) >> {file}\n"
         )
     }
@@ -168,6 +168,7 @@ fn an_incremental_run_ends_like_a_run_from_scratch() {
             last_status = run_in(&fixture, &dir, &rules, &format!("-j 2 -r {}", rng.below(2))).code;
             failed_runs += u32::from(last_status != Some(0));
         }
+        // Remove the faults that have not fired, so that the final run succeeds.
         for name in rules
             .iter()
             .flat_map(|rule| ["fail", "kill"].map(|kind| format!("{kind}{}", rule.number)))
@@ -191,6 +192,7 @@ fn an_incremental_run_ends_like_a_run_from_scratch() {
         );
         kept_notes += notes.len();
     }
+    // Make sure that the seeds exercised both faults and notes.
     assert!(
         failed_runs > 20 && kept_notes > 3,
         "{failed_runs} faults, {kept_notes} notes"
@@ -210,6 +212,7 @@ fn user_files_in_an_output_directory_are_kept() {
         fixture.write("Makeflow", format!("data:\n\t{command}\n"));
         fixture.run("makeflow", LONG).ended_with(code);
     }
+    // Each rerun first removed the rule's own file, so only the last line is left in it.
     assert_eq!(
         [fixture.read("data/mine"), fixture.read("data/made")],
         ["precious", "c\n"]
@@ -238,10 +241,10 @@ fn concurrent_run_is_refused_and_memory_change_reruns_nothing() {
     until_true("the rule runs", LONG, || {
         fixture.work().join("runs").exists()
     });
-    for second in ["makeflow", "makeflow --clean"] {
+    for concurrent_command in ["makeflow", "makeflow --clean"] {
         assert!(
             fixture
-                .run(second, LONG)
+                .run(concurrent_command, LONG)
                 .ended_with(2)
                 .stderr
                 .contains("is already running")
@@ -265,6 +268,8 @@ fn a_cctools_makeflow_log_is_trusted_until_a_rule_is_edited() {
         "# STARTED {timestamp}\n# FILE {timestamp} a 1 0\n{timestamp} 0 1 9 0 1 0 0 0 1\n# FILE {timestamp} a 2 6\n{timestamp} 0 2 9 0 0 1 0 0 1\n"
     );
     fixture.write("Makeflow.makeflowlog", log);
+    // That log has no commands, so the first two runs keep `a`. The third run edits the command,
+    // which rebuilds `a`.
     for (word, expected) in [("one", "theirs"), ("one", "theirs"), ("two", "two")] {
         fixture.write(
             "Makeflow",

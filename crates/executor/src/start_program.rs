@@ -19,7 +19,8 @@ use super::message::{Confinement, ExitReason, RunSpec};
 use super::software::Software;
 use super::sys::{self, ProcessSettings};
 
-/// Starts programs, one at a time, without copying this process or its page tables.
+/// Starts the programs of one worker slot, one at a time. As with `vfork`, the child process shares
+/// this process's memory until it calls `execve`, so no page tables are copied.
 pub(super) struct ProgramStarter {
     /// The number of the slot, counted from 1.
     slot_number: String,
@@ -117,8 +118,8 @@ impl ProgramStarter {
         let rlimits = run.in_place.as_ref().map(|run| run.place.limits.as_slice());
         let settings = ProcessSettings {
             // Only an unrestricted run in the user's directory has to change directory here. A
-            // sandbox is already the current directory, and applying a file access restriction
-            // enters the directory.
+            // sandbox is already the current directory, and a `Restriction` changes directory
+            // itself when it is applied.
             dir: (context.sandbox.is_none() && restriction.is_none()).then_some(context.dir),
             restriction: restriction.as_ref(),
             umask: context.umask,
@@ -287,8 +288,8 @@ fn read_file_offset(path: &str) -> Option<u64> {
     position.trim().parse().ok()
 }
 
-/// Merges a task's environment from the worker's variables, the sandbox's paths and the user's
-/// variables. Later sources take precedence.
+/// Merges a task's environment from the worker's variables, the sandbox's paths, the user's
+/// variables and `muster_dirs`. Later sources take precedence.
 fn merge_environment<'a>(
     run: &'a RunSpec,
     sandbox: Option<(&'a str, &'a str)>,

@@ -1,5 +1,7 @@
-//! Captures the standard output and standard error of a slot's tasks, in two files that are opened
-//! once and emptied between tasks.
+//! Captures the standard output and standard error of a slot's tasks in two files.
+//!
+//! Usually a task prints little, so the files are just read, emptied and reused for the next task.
+//! A file is replaced with a new one if the output was long, or if the task tampered with the file.
 
 use std::ffi::CStr;
 use std::fs::File;
@@ -32,7 +34,8 @@ pub(super) struct Streams {
 }
 
 impl Streams {
-    /// Creates the files in the slot's directory and makes them this process's standard output and standard error.
+    /// Creates the files in the slot's directory and makes them this process's standard output and
+    /// standard error.
     pub fn create(slot: OwnedFd) -> io::Result<Self> {
         let out = StreamFile::create(slot.as_fd(), STDOUT_FILE)?;
         let err = StreamFile::create(slot.as_fd(), STDERR_FILE)?;
@@ -92,7 +95,7 @@ impl Streams {
         Ok(String::from_utf8_lossy(&end[..length]).contains("No space left on device"))
     }
 
-    /// Flushes both files to their file server, which reveals deferred write errors.
+    /// Syncs both files. A network file system may report a failed write only at this point.
     pub fn sync(&self) -> io::Result<()> {
         self.out.file.sync_data().and(self.err.file.sync_data())
     }
@@ -110,7 +113,7 @@ impl Streams {
     }
 
     /// Collects what the task has written, and empties both files. The end (tail) of each stream is
-    /// returned inline. A longer stream is also saved in the store.
+    /// returned inline. A stream that is longer than its tail is also saved in the store.
     pub fn collect(
         &mut self,
         store: &ContentStore,
@@ -224,8 +227,6 @@ impl StreamFile {
             || !self.is_unchanged(slot, &file_stat)
             || (bytes > 0 && rustix::fs::ftruncate(&self.file, 0).is_err());
         if is_replaced {
-            // Create a new file, because the old one was moved into the store or tampered with by
-            // the task.
             *self = Self::create(slot, self.name)?;
         } else if bytes > 0 {
             self.preallocate();
@@ -256,8 +257,8 @@ impl StreamFile {
         Ok(imported?.0)
     }
 
-    /// Returns whether the file, whose attributes are `file_stat`, has its original name and permissions
-    /// and no other hard link.
+    /// Returns whether the file, whose attributes are `file_stat`, has its original name and
+    /// permissions, and no other hard link.
     fn is_unchanged(&self, slot: BorrowedFd<'_>, file_stat: &Stat) -> bool {
         let path_stat = rustix::fs::statat(slot, self.name, AtFlags::SYMLINK_NOFOLLOW);
         let mode = Mode::from_raw_mode(file_stat.st_mode);

@@ -42,7 +42,7 @@ pub struct Candidate {
 /// A minimizer of a read.
 #[derive(Clone, Copy, Debug)]
 struct Minimizer {
-    piece: u64,
+    kmer: u64,
     read: u32,
     is_reverse: bool,
     start: u32,
@@ -116,7 +116,7 @@ impl KmerSettings {
         let mut seen = FxHashSet::default();
         let mut keep = |minimizer: Minimizer| {
             // Keep only the first occurrence of a k-mer.
-            if !self.repeats.contains(&minimizer.piece) && seen.insert(minimizer.piece) {
+            if !self.repeats.contains(&minimizer.kmer) && seen.insert(minimizer.kmer) {
                 minimizers.push(minimizer);
             }
         };
@@ -128,7 +128,7 @@ impl KmerSettings {
             };
             let (chosen, is_reverse) = self.canonical(kmer, complement);
             let minimizer = Minimizer {
-                piece: chosen,
+                kmer: chosen,
                 read: number,
                 is_reverse,
                 start: start as u32,
@@ -176,21 +176,22 @@ fn kmer_bases(bases: &[u8]) -> impl Iterator<Item = u64> {
 
 /// Returns the candidate pairs within `first`, or between `first` and `second` if `second` is not
 /// empty. The reads in `second` are numbered after the reads in `first`.
-pub fn candidates(first: &[Read], second: &[Read], pieces: &KmerSettings) -> Vec<Candidate> {
+pub fn candidates(first: &[Read], second: &[Read], settings: &KmerSettings) -> Vec<Candidate> {
     let mut minimizers = Vec::new();
     for (number, read) in (0..).zip(first.iter().chain(second)) {
-        pieces.add_minimizers(number, read, &mut minimizers);
+        settings.add_minimizers(number, read, &mut minimizers);
     }
     let mut by_kmer: FxHashMap<u64, Vec<Minimizer>> = FxHashMap::default();
     let mut order = Vec::new();
     for minimizer in minimizers {
-        let group = by_kmer.entry(minimizer.piece).or_default();
+        let group = by_kmer.entry(minimizer.kmer).or_default();
         if group.is_empty() {
-            order.push(minimizer.piece);
+            order.push(minimizer.kmer);
         }
         group.push(minimizer);
     }
-    // If two reads share several k-mers, report the first in the order of SAND's hash table.
+    // If two reads share several k-mers, report the k-mer that SAND would find first. It visits its
+    // hash table bucket by bucket, and the newest k-mer of each bucket first.
     let buckets = 5 * (first.len() + second.len()) as u64;
     let mut order: Vec<(usize, u64)> = order.into_iter().enumerate().collect();
     order.sort_by_key(|(number, kmer)| (kmer % buckets, Reverse(*number)));
@@ -231,7 +232,7 @@ pub fn write_candidates(
     output: &mut impl Write,
     candidate_pairs: &[Candidate],
     reads: [&[Read]; 2],
-    pieces: &KmerSettings,
+    settings: &KmerSettings,
 ) -> Result<(), io::Error> {
     let [first, second] = reads;
     let read = |number: u32| {
@@ -247,7 +248,7 @@ pub fn write_candidates(
         output.write_all(&second_read.name)?;
         let (direction, start) = if pair.is_reverse {
             // For a reverse complement, the position is counted from the end of the read.
-            let end = i64::from(pair.second_start) + i64::from(pieces.length);
+            let end = i64::from(pair.second_start) + i64::from(settings.length);
             (-1, second_read.bases.len() as i64 - end)
         } else {
             (1, i64::from(pair.second_start))
@@ -340,7 +341,7 @@ mod tests {
     #[test]
     fn repeated_kmers_are_ignored() {
         let reads = reads();
-        let mut pieces = test_settings();
+        let mut settings = test_settings();
         let mut list = Vec::new();
         for read in &reads {
             for kmer in read.bases.windows(22) {
@@ -352,8 +353,8 @@ mod tests {
                 list.push(b'\n');
             }
         }
-        pieces.add_repeats(&list[..]).unwrap();
-        // A few pairs may remain, from k-mers at the ends of the packed reads.
-        assert!(candidates(&reads, &[], &pieces).len() < 5);
+        settings.add_repeats(&list[..]).unwrap();
+        // Every k-mer of every read is now listed as a repeat, so hardly any pair may be found.
+        assert!(candidates(&reads, &[], &settings).len() < 5);
     }
 }

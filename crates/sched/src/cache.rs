@@ -1,11 +1,15 @@
 //! The index of a content store: which files are stored, which are being fetched, and which tasks
 //! wait for them.
 //!
-//! Each foreman and worker has one cache. A file is fetched once, however many tasks need it. It is
-//! **pinned** while a task or an unacknowledged result needs it, and **retained** while a master
-//! has asked for it to be kept. Any other stored file is **idle**, and idle files are evicted in
-//! LRU order when the cache exceeds its limit. A file is **streaming** if it is served to children
-//! while it is still arriving. This module only keeps the index, and the IO driver moves the data.
+//! Each foreman and worker has one cache. It only keeps the index, and the IO driver moves the
+//! data. A file is fetched once, however many tasks need it. A foreman may pass a file on to its
+//! children while the file is still arriving, which is called *streaming*.
+//!
+//! Two things protect a file from eviction. It is *pinned* while a task or an unacknowledged result
+//! needs it, and *retained* while a master wants it kept for later.
+//!
+//! Any other stored file is *idle*. When the cache exceeds its limit, idle files are evicted in LRU
+//! order.
 
 mod limit;
 mod spare;
@@ -80,7 +84,8 @@ struct StoredSize {
     /// The size with each file rounded up to whole disk blocks. The cache limit applies to this
     /// size.
     disk_bytes: u64,
-    /// The number of files above `SMALL_FILE_BYTES_MAX`, which the store keeps as separate files.
+    /// The number of files above `SMALL_FILE_BYTES_MAX`, which the store keeps as separate files
+    /// instead of packing them together.
     large_files: usize,
 }
 
@@ -110,8 +115,8 @@ struct CachedFile {
     fetches: u32,
     /// The highest urgency among the tasks that need the file, or `None` if no task has set one.
     urgency: Option<Urgency>,
-    /// Whether the file entered the store in another way, for example as an output, while a fetch
-    /// was pending.
+    /// Whether the file was put into the store directly, for example as an output. It is then
+    /// stored even if a pending fetch of the same contents is abandoned.
     is_stored_without_fetch: bool,
     /// Whether to evict the file as soon as it is idle, because no later task reads it.
     is_obsolete: bool,
@@ -211,8 +216,8 @@ impl Cache {
         cache
     }
 
-    /// Pins a file for `task`. With [`InputState::ToFetch`] the caller fetches it from `link`; without a link the file
-    /// waits for [`Cache::reconnect`].
+    /// Pins a file for `task`. If the result is [`InputState::ToFetch`], the caller must fetch the
+    /// file from `link`. If `link` is `None`, the fetch waits for [`Cache::reconnect`].
     pub fn request(&mut self, task: TaskKey, file: FileRef, link: Option<LinkId>) -> InputState {
         let entry = self.files.entry(file.digest).or_insert_with(|| CachedFile {
             state: FileState::Fetching(PendingFetch::default()),

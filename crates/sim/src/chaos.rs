@@ -115,7 +115,7 @@ struct ChaosOutcome {
     transcript: Vec<String>,
 }
 
-/// Simulates one seed. Each `fork(n)` derives an independent random stream, labelled `n`.
+/// Simulates one seed. Each `fork(n)` derives an independent random stream; `n` is only a label.
 fn run_seed(seed: u64, profile: &Profile, transcript: Option<Transcript>) -> ChaosOutcome {
     let mut generated = generate_world(seed, profile);
     if profile.has_updates {
@@ -128,7 +128,8 @@ fn run_seed(seed: u64, profile: &Profile, transcript: Option<Transcript>) -> Cha
             generated.longest_run,
         ));
     }
-    // Some checks apply only while no fault has any effect. Small disks are a permanent fault.
+    // Some checks apply only while no fault has any effect. That time never comes in a world with
+    // small cache disks (`cache_disk_bytes`), because they stay small.
     if profile.topology == Topology::Sites {
         checkers.fault_free_since = Time(0);
     } else if generated.fault_plan.cache_disk_bytes.is_none() {
@@ -474,8 +475,8 @@ pub const RECOVERY_MAX: Span = Span::secs(600);
 /// The time after the last fault by which its effects have worn off, because timers such as
 /// reconnect grace periods and worker quarantines have expired.
 const FAULT_AFTERMATH: Span = Span::secs(300);
-/// How often to check whether the world has finished. The odd value avoids coinciding with users'
-/// requests, which come at whole seconds.
+/// How often to check whether the world has finished. It is not a round number, so that the checks
+/// do not coincide with users' requests, which come at whole seconds.
 const FINISH_POLL_INTERVAL: Span = Span::millis(4_321);
 /// The minimum time between two replays of all journals, which are the most expensive check.
 const CHECK_INTERVAL: Span = Span::secs(30);

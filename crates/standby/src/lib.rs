@@ -2,27 +2,22 @@
 //! may acknowledge writes, so that losing one disk loses nothing that was acknowledged (guarantee
 //! M15). The standby's copy of the primary's journal and files is called a *mirror*.
 //!
-//! The catalog has one record for each master. The record names the primary, and also the mirror if
-//! that is in sync. Every change to the record is a compare-and-swap, or *swap* for short. Three
-//! rules make failover safe:
+//! The catalog, a separate service, has one versioned record for each master. The record names the
+//! primary, and also the mirror if that is in sync. Every change to the record is a
+//! compare-and-swap, or *swap* for short. Three rules make failover safe:
 //!
 //! 1. Before the [`Primary`] adds a mirror to the record, the standby has everything that was
 //!    acknowledged, and each further acknowledgement waits for the standby.
-//! 2. The primary stops waiting only after it has read its own record without a mirror, at a
-//!    version that makes all its earlier swaps fail.
+//! 2. The primary stops waiting for the standby only after it has read a record that names itself
+//!    and no mirror, at a version that makes all its earlier swaps fail. The version matters
+//!    because a swap that timed out can still be applied later: a delayed swap that expects
+//!    version 7 could add the mirror again, but not once the record has version 8.
 //! 3. A [`Standby`] becomes the primary only by replacing a record that names its mirror.
 //!
-//! ```text
-//!          standby connects             nearly level              recorded
-//! alone ──────────────────> catching up ────────────> synchronous ─────────> in sync
-//!   ^                            │                        │                     │ silent
-//!   └────────────────────────────┴────────────────────────┘                     v
-//!   └──────────────────────── recorded without it ───────────────────────── blocking
-//! ```
-//!
-//! Rule 2 is needed because a swap that timed out can still be applied later. For example, a
-//! delayed swap that expects version 7 could add the mirror again, but not once the record has
-//! version 8.
+//! The primary reports a new standby as `CatchingUp`. When the mirror is nearly complete,
+//! acknowledgements begin to wait for it (rule 1). Once the record names the mirror, the standby is
+//! `InSync`. If the standby then falls silent, it is `Blocking`: nothing new is acknowledged until
+//! the mirror is out of the record (rule 2), after which the primary continues alone.
 //!
 //! Safety does not depend on timeouts, which only decide when a process attempts a change. The
 //! [`Backlog`] orders the records, files and deletions that go to the standby. The driver handles

@@ -137,6 +137,7 @@ impl Manager {
             stats.add(name, *amount);
         }
         stats.add_workers(&status, scope);
+        // Tasks that this process holds back because of their category's concurrency limit.
         let held = self.tasks.open_count() - self.ids_by_number.len() as u64;
         stats.add("tasks_waiting", status.tasks.waiting + held);
         stats.add("tasks_on_workers tasks_running", status.tasks.leased);

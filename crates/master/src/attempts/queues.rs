@@ -1,11 +1,9 @@
 //! Puts open (unfinished) tasks into the scheduler's queues, and holds back those that must wait.
 //!
-//! Each queue belongs to a *class* of tasks with equal requirements. A *category* is a group of
-//! tasks whose measured resource usage is pooled. A *template* holds the settings that several
-//! tasks share, and a *variant* is a copy of a template with adjusted resources.
-//!
-//! A *second try* reruns a task with more of a resource that it exhausted. A *suspect* is a task
-//! that may have crashed its workers; suspects run one at a time. A *child* is a worker or foreman.
+//! The scheduler has one queue for each *class* of tasks with equal requirements. A task's class
+//! follows from its *template*, the settings that it shares with other tasks. To give a task other
+//! resources, for example more memory, the master queues it under an adjusted copy of the template,
+//! called a *variant*.
 
 use muster_proto::machine::Deadline;
 use muster_proto::outcome::{Outcome, RunResult};
@@ -39,8 +37,11 @@ pub(crate) struct Queues {
     pub job_ends: JobEndTracker,
     /// Tasks that are ready to run but that a user has put on hold.
     pub held_by_user: TaskSet,
+    /// Tasks that are rerun with more of a resource that they exhausted.
     pub(super) second_tries: SecondTries,
+    /// Set while a restarted master waits for its children (workers and foremen) to reconnect.
     pub(super) recovery: Option<RecoveryWait>,
+    /// Tasks that may have crashed their workers. They run one at a time.
     pub(super) suspects: Suspects,
     /// Tasks that are delayed because they requested a restart without saving a checkpoint.
     pub(super) back_offs: BackOffs,
@@ -129,8 +130,9 @@ impl Queues {
         if !matches!(leases.tasks.stage_of(task), None | Some(TaskStage::Ready)) {
             return;
         }
+        // Tasks that depend on this one may already be leased. Take those leases back.
         leases.withdraw_successors(state, task);
-        // Skip a task with unfinished predecessors. `dependents` queues it when they finish.
+        // Skip a task with unfinished predecessors. It is queued when they finish.
         if state.is_dependent(task) {
             return;
         }
@@ -173,8 +175,8 @@ impl Queues {
         self.class_of(state, &mut leases.sched, template)
     }
 
-    /// Returns the scheduler class for `template`. For a template as submitted, this is the class
-    /// of its tasks' first attempts.
+    /// Returns the scheduler class for `template`. If the template is not a variant, this is the
+    /// class of its tasks' first attempts.
     pub fn class_of(
         &mut self,
         state: &DurableState,
@@ -199,7 +201,7 @@ impl Queues {
     }
 
     /// Plans a second try with more of the resource that a run lacked. Returns the history event,
-    /// or `None` if no worker has more or more would not help.
+    /// or `None` if a larger request would fit no worker or would not help.
     pub(super) fn plan_second_try(
         &mut self,
         state: &DurableState,
@@ -211,8 +213,8 @@ impl Queues {
         self.second_tries.plan(state, workers, variants, tasks, run)
     }
 
-    /// Records a task's resource usage, and occasionally recomputes the allocation of the waiting
-    /// tasks in its category.
+    /// Records a task's resource usage, and occasionally recomputes the resources of the waiting
+    /// tasks in its category (a named group of similar tasks).
     pub(super) fn note_usage(
         &mut self,
         state: &DurableState,
@@ -225,8 +227,8 @@ impl Queues {
         };
         let workers = self.workers(&leases.sched, &leases.children);
         for (origin, resources) in self.variants.choose_allocations(state, workers, &category) {
-            // `origin` is a template as submitted. `for_first_attempt` returns the variant for its tasks' first
-            // attempts.
+            // `origin` is the template that the user submitted. Move its waiting tasks from the
+            // queue of the old variant to the queue of the new variant.
             let old_class = self.classes.get(self.variants.for_first_attempt(origin));
             if let Some(first_variant) =
                 self.variants.set_first_allocation(state, origin, resources)
@@ -269,6 +271,7 @@ impl Queues {
         let state = journal.state();
         for (task, avoid) in released {
             if state.is_dependent(task) {
+                // The task may be leased ahead, that is, before its predecessors finish.
                 leases.ahead.add_candidate(task);
             } else if leases.tasks.holder_of(task).is_none()
                 && awaited_outputs.awaited_input_of(state, task).is_none()

@@ -1,6 +1,7 @@
 //! Garbage collection of the master's files. An unreferenced file is deleted after a grace period.
-//! A file that a client has *announced* for an upcoming submit is protected, although no journal
-//! record refers to it yet.
+//!
+//! A client *announces* and uploads input files before it submits their tasks. Nothing refers to
+//! these files in between, so an announced file is protected from deletion for a limited time.
 
 use std::collections::BTreeSet;
 
@@ -105,7 +106,7 @@ impl FileCollector {
     }
 
     /// Shortens a file's protection now that a submit refers to it. Protection does not end at
-    /// once, because the next submit may have announced the same file.
+    /// once, because the same file may also have been announced for the next submit.
     pub fn mark_submitted(&mut self, now: Time, digest: Digest) {
         if self.protected_until.contains(digest) {
             self.protected_until.set(now + NEXT_SUBMIT_GRACE, digest);
@@ -143,8 +144,8 @@ impl FileCollector {
         self.due_at_sites.contains(digest)
     }
 
-    /// Takes the next local file whose grace period is over, skipping files that are announced or
-    /// belong to a result that is being downloaded.
+    /// Takes the next file in the master's store whose grace period is over. Skips files that are
+    /// announced or belong to a result that is being downloaded.
     pub fn pop_due_in_store(&mut self, now: Time, arrivals: &Arrivals) -> Option<Digest> {
         std::iter::from_fn(|| self.due_in_store.pop_due(now + self.grace_reduction)).find(
             |digest| {
@@ -175,6 +176,5 @@ impl FileCollector {
     }
 }
 
-/// How long a file stays protected after a submit names it, because the next submit may have
-/// announced the same file.
+/// How long a file stays protected after a submit refers to it. See `mark_submitted`.
 const NEXT_SUBMIT_GRACE: Span = Span::secs(5);

@@ -187,7 +187,8 @@ impl Master {
         self.journal
             .record(MasterEvent::KeysReleased(vec![earlier]), out);
         let (state, leases) = (self.journal.state(), &mut self.attempts.leases);
-        // An in-place task writes to the user's directory, so its replacement waits until it exits.
+        // An in-place task writes to the user's directory, so the replacement must not start until
+        // the earlier task has exited.
         if is_in_place
             && (leases.stopping().contains(earlier) || leases.stop_attempt(now, state, earlier))
         {
@@ -224,6 +225,7 @@ impl Master {
         let (variants, dependents) = (&mut attempts.queues.variants, &mut self.chains.dependents);
         change_options(journal, variants, &frame.changed, &frame.changes, out);
         let changed = frame.changed.into_iter();
+        // The tasks whose retry continues from their last checkpoint.
         let continued = BTreeSet::from_iter(changed.filter(|_| frame.changes.continues));
         let Retries {
             already_retried: earlier_retries,

@@ -44,7 +44,8 @@ pub fn output_replies() -> Vec<Frame> {
         OutputUnavailable::Unknown,
         OutputUnavailable::NoFile,
     ];
-    let seen = [Ok(chunk)].into_iter().chain(errors.map(Err));
-    seen.map(|seen| Frame::from(ReadOutputReply { ask: 300, seen }))
+    let results = [Ok(chunk)].into_iter().chain(errors.map(Err));
+    results
+        .map(|seen| Frame::from(ReadOutputReply { ask: 300, seen }))
         .collect()
 }

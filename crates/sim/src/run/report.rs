@@ -22,9 +22,9 @@ pub struct RunReport {
     pub set: Vec<String>,
     /// Tasks submitted.
     pub submitted: u64,
-    /// Attempts leased by masters.
+    /// Attempts that masters assigned to workers or foremen.
     pub assigned: u64,
-    /// Successful results.
+    /// Successful results that users received.
     pub received: u64,
     /// Tasks that ended without a successful result.
     pub failed: u64,
@@ -216,7 +216,8 @@ pub struct DoneTimes {
 pub struct GroupReport {
     /// `master`, `category`, `pool` or `site`.
     pub by: String,
-    /// The group's name. Masters or sites that come from one table share the table's name.
+    /// The group's name. Masters or sites that one TOML table of the scenario defines share that
+    /// table's name.
     pub name: String,
     /// Successful results.
     pub received: u64,
@@ -256,9 +257,9 @@ pub struct CoreDays {
 /// The traffic of one kind of link, in both directions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct LinkReport {
-    /// The name of the scenario table that defines the parents.
+    /// The name of the scenario table that defines the upper end of the link, the parents.
     pub upper: String,
-    /// The name of the scenario table that defines the children.
+    /// The name of the scenario table that defines the lower end, the children.
     pub lower: String,
     /// Messages from parent to child.
     pub messages_down: u64,
@@ -378,7 +379,7 @@ pub struct PublishedFigure {
     pub name: String,
     /// The published value.
     pub published: f64,
-    /// The simulated value.
+    /// The value that emerged from the simulation.
     pub emerged: f64,
 }
 

@@ -1,10 +1,13 @@
 //! Flow control for file transfers: adapts the number of bytes in flight on a connection to the
 //! bandwidth and latency of the network path.
 //!
-//! In quinn, a stream's window has a fixed size. A receiver therefore requests a file in segments,
-//! one stream each, and asks this module how many bytes it may request. A sender buffers as much as
-//! its congestion window needs. On both sides, anything above [`WINDOW_BYTES_MIN`] is charged to a
-//! process-wide budget.
+//! In quinn (the QUIC library), a stream's window has a fixed size, so one stream cannot fill a
+//! fast path with a long round trip. A receiver therefore requests several segments of a file at
+//! once, each on its own stream, and asks this module how many bytes it may request. A sender
+//! buffers as much as its congestion window needs.
+//!
+//! Bytes in flight take memory. On both sides, anything above [`WINDOW_BYTES_MIN`] is therefore
+//! charged to a process-wide budget.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -82,8 +85,8 @@ impl PathWindow {
     /// Returns how many bytes may be requested at once: the amount that arrives in three round
     /// trips.
     ///
-    /// One round trip fills the path, one lets the sender double its rate, and one covers queues
-    /// and retransmissions.
+    /// A third of that amount keeps the path full, another third lets the sender double its rate,
+    /// and the rest covers queues and retransmissions.
     pub fn bytes(&self) -> u64 {
         let (rtt, mut state) = (self.connection.min_rtt(), self.state());
         let elapsed = state.measured_at.elapsed();

@@ -1,4 +1,5 @@
-//! The roles of an account that has joined a federation. The account has one certificate per role.
+//! Stores the certificates of a Unix account that has joined a federation. The account may join in
+//! several roles, for example as a user and as a foreman, and has one certificate per role.
 //!
 //! The first role is stored in the key directory itself, where older releases expect it, and
 //! further roles in `roles/`. An account holds at most one of the personal roles (user, submitter
@@ -13,7 +14,7 @@ use super::JoinedHost;
 use crate::identity::{Credentials, IdentityError};
 use crate::runtime::key_files;
 
-/// Opens all roles, starting with the role that gives commands the most permissions.
+/// Opens all roles, starting with the role under which a client command may do the most.
 pub(super) fn open_all(root: &Path) -> Result<Vec<JoinedHost>, IdentityError> {
     let Some(first) = JoinedHost::open_role(root)? else {
         return Ok(Vec::new());

@@ -19,6 +19,7 @@ pub(super) fn start(credentials: &Credentials, store: &StoreHandle) -> Tasks {
     }
     tasks.spawn("disk space", store_tasks::watch_space(store.clone()));
     let store = store.clone();
+    // Wake the event loop regularly, so that it notices a stalled disk even if nothing happens.
     tasks.spawn("stalls", async move {
         loop {
             next_tick().await;

@@ -37,7 +37,7 @@ pub(in crate::run) enum LossCause {
     Checkpoint,
     /// The attempt was cancelled as a straggler, or because another attempt finished first.
     Cancelled,
-    /// The child returned the attempt before starting it, because other children had free slots.
+    /// A worker or foreman returned the attempt unstarted, because slots were free elsewhere.
     Returned,
     /// A worker or foreman reported this cause.
     Reported(Loss),
@@ -89,7 +89,7 @@ struct OpenAttempt {
     groups: Option<RunGroups>,
     started_at: Option<Time>,
     /// Whether an earlier attempt at the task had begun.
-    has_run: bool,
+    has_earlier_run: bool,
     cause: Option<LossCause>,
     /// The task's previous attempt, and the cause under which its loss was counted.
     previous: Option<(AttemptNo, LossCause)>,
@@ -114,8 +114,8 @@ pub(super) struct AttemptMetrics {
     running: BTreeMap<(AttemptId, ActorId), ActiveRun>,
     /// The tasks that failed because a dependency was not met.
     failed_by_dependency: BTreeSet<TaskKey>,
-    /// Unfinished tasks in a site's reserve: spare tasks that the site may start without a lease
-    /// while its master does not answer.
+    /// Unfinished tasks in a site's reserve. The site may start these tasks without a lease while
+    /// its master does not answer.
     pub reserved: BTreeSet<TaskKey>,
     pub groups: Groups,
     pub submit_times: SubmitTimes,
@@ -141,8 +141,9 @@ pub(super) struct AttemptMetrics {
     /// Sum and sum of squares of the run times of successful results, in seconds.
     pub run_time_sums: (f64, f64),
     pub run_times: Quantiles,
-    /// `(name, distribution)` by stage: 0 is lease to worker, 1 is worker to start, 2 is end to
-    /// user, and 3 is lease to user.
+    /// An attempt is leased, reaches its worker, starts and ends, and its outcome reaches the user.
+    /// A *hop* is the time between two of these events. Holds `(name, distribution)` for each hop
+    /// that `new` lists.
     pub hop_latencies: HopLatencies,
     pub latest_outcome: Time,
     pub first_submit: Option<Time>,
@@ -205,7 +206,8 @@ impl AttemptMetrics {
     pub fn attempt_leased(&mut self, now: Time, key: TaskKey, attempt_no: AttemptNo) {
         let open = self.open.get(&key.master);
         let open = open.and_then(|open| open.get(&key.task));
-        let has_run = open.is_some_and(|open| open.has_run || open.groups.is_some());
+        let has_earlier_run =
+            open.is_some_and(|open| open.has_earlier_run || open.groups.is_some());
         let previous = match open {
             Some(open) if open.attempt_no == attempt_no => return,
             Some(open) => {
@@ -225,7 +227,7 @@ impl AttemptMetrics {
             cores_milli: 0,
             groups: None,
             started_at: None,
-            has_run,
+            has_earlier_run,
             cause: None,
             previous,
         };
@@ -299,7 +301,7 @@ impl AttemptMetrics {
             open.groups = Some(groups);
             open.started_at = Some(now);
             waited = submitted
-                .filter(|_| !open.has_run)
+                .filter(|_| !open.has_earlier_run)
                 .map(|submitted| now.since(submitted));
             let start_delay = now.since(open.reached_worker_at);
             // Worker to start.
