@@ -2,6 +2,8 @@
 //!
 //! With `--checkpoint`, Muster takes a snapshot of a task's files when the program exits with
 //! status 85 or is stopped with SIGTERM. The next attempt starts from that snapshot.
+//!
+//! Several tests cancel a task, after which `muster wait` exits with status 5.
 
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -120,6 +122,7 @@ fn snapshot_includes_a_renamed_input() {
         sh(&script)
     );
 
+    // Each attempt prints one line. If `packed` came back, the second attempt would print two.
     assert_eq!(fixture.run(line, SOON).ended_with(0).stdout, "data\ndata\n");
 }
 
@@ -206,6 +209,7 @@ fn worker_shutdown_waits_for_a_slow_save_in_a_child_process() {
         .run(
             format!(
                 "submit --checkpoint state --grace 1m -- {}",
+                // `; true` keeps the outer shell alive, so that the program is its child.
                 sh("sh program; true")
             ),
             SOON,
@@ -246,6 +250,7 @@ fn task_resumes_if_sigterm_reaches_it_before_its_worker() {
     };
     let pid = Pid::from_raw(crate::wait::until("the task runs", SOON, read)).unwrap();
 
+    // The task saves its state and exits with status 0, which must not be taken for success.
     kill_process(pid, Signal::TERM).unwrap();
     until_true("the task has exited", SOON, || {
         rustix::process::test_kill_process(pid).is_err()
@@ -311,6 +316,7 @@ fn a_time_limit_keeps_the_checkpoint_while_retries_are_left() {
         )
     };
 
+    // Attempts 1 and 2 run into the time limit, so the task needs two retries.
     assert_eq!(run(2).ended_with(0).stdout, "1\n2\n3\n");
     assert!(run(1).ended_with(1).stderr.contains("--time-limit"));
     assert_eq!(
@@ -369,7 +375,8 @@ fn task_resumes_after_site_stop_but_not_after_cancel() {
 fn resumed_task_has_an_identical_directory() {
     // Lists the directory with link targets, modes and sizes, except for the checkpoint file `st`.
     let describe = "find . -name st -prune -o -type l -printf '%p %l\\n' -o -type f -printf '%p %m %n %s %b\\n' -o -printf '%p %m\\n' | sort";
-    // The columns are Muster's options, and the commands before and after the checkpoint.
+    // Each case has Muster's options, and the commands that run before and after the checkpoint.
+    // The inputs are `f` and `todo/`, and every case produces a result file `r`.
     for (options, before, after) in [
         (
             "--input todo --output r",
@@ -477,6 +484,7 @@ fn cancel_returns_last_complete_checkpoint_and_logs_are_not_repeated() {
 
     assert_eq!(follower.finish(SOON).ended_with(0).stdout, "1\n2\n3\n");
     fixture.run("wait 1", SOON).ended_with(5);
+    // Attempt 3 ignored SIGTERM and was killed, so the checkpoint is that of attempt 2.
     assert_eq!(fixture.read("state"), "2\n");
 }
 
@@ -537,10 +545,13 @@ fn a_signal_to_all_processes_of_a_pipeline_leaves_the_previous_snapshot() {
     let mut master = Daemon::master(&fixture, "p");
     let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
     let marker = fixture.work().join("mark");
+    // The program's output is piped through `cat` into `log`. On SIGTERM, the first attempt saves
+    // `state` and prints "line", which is lost because `cat` is killed too. Muster must discard
+    // that `state`: only then does the second attempt print "line" again.
+    //
+    // The first attempt writes the targets for the signal to `marker`: the PID of its supervisor
+    // (the task's parent process), and its own process group.
     let program = format!(
-        // The first attempt writes its supervisor's PID and its process group to the marker. On
-        // SIGTERM it saves `state`, but its line is lost because `cat` is killed too. The second
-        // attempt prints the line only if that `state` was discarded.
         "[ -e state ] && exit; [ -e {0} ] && exec echo line; touch {0}; trap '' PIPE; trap 'touch state; echo line; exit' TERM; \
          sleep 2; echo $1 -$(cut -d' ' -f5 /proc/$$/stat) > {0}; sleep 2000",
         marker.display()

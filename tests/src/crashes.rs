@@ -161,6 +161,7 @@ impl<'a> Scenario<'a> {
     fn inject(&mut self, fault: Fault, rng: &mut Rng) {
         let pause = Duration::from_millis(500 + rng.below(1_000));
         let (foreman, worker) = (rng.below(2) as usize, rng.below(4) as usize);
+        // The ledger's line count makes each note unique.
         let note = format!(
             "{} {fault:?} foreman {foreman} worker {worker}",
             self.ledger.lines().len()
@@ -184,8 +185,7 @@ impl<'a> Scenario<'a> {
         }
     }
 
-    /// Returns the tasks with an outcome in the master's journal, where outcomes are `accounted`
-    /// events.
+    /// Returns the tasks that have an outcome (an `accounted` event) in the master's journal.
     fn finished_in_journal(&self) -> BTreeSet<u64> {
         let state = self.master.state_dir().display().to_string();
         let export = self

@@ -1,10 +1,10 @@
-//! Observers that verify Muster's guarantees during a chaos test. They keep independent records
-//! instead of trusting the state of the simulated processes.
+//! Observers that verify Muster's guarantees during a chaos test, which injects random faults into
+//! a simulated system (a *world*). The checkers keep independent records instead of trusting the
+//! state of the simulated processes.
 //!
 //! A checker sees frames (network messages) when they are sent and received, journal records when
 //! they become durable, and runs (attempts of a task on a worker) when they start and finish.
-//! Checkers verify safety properties; the `chaos` module verifies liveness. A *world* is one
-//! simulated system.
+//! Checkers verify safety properties; the `chaos` module verifies liveness.
 
 #![expect(
     clippy::wildcard_enum_match_arm,
@@ -91,13 +91,13 @@ pub struct ActorsByRole {
     pub workers: Vec<(ActorId, muster_proto::Resources)>,
     /// The features of each worker: labels that tasks can require.
     pub features: BTreeMap<ActorId, BTreeSet<String>>,
-    /// The custom resources of each worker, with their numbers of units.
+    /// The counted resources of each worker, such as licences, with their numbers of units.
     pub counted: BTreeMap<ActorId, muster_proto::counted::Counted>,
     /// The workers whose hosts lack the program that some tasks need.
     pub lacking_program: BTreeSet<ActorId>,
     /// The name of each invited submitter.
     pub submitters: BTreeMap<ActorId, String>,
-    /// The configured grace period for a disconnected foreman, keyed by `(parent, foreman)`.
+    /// How long a parent waits for a disconnected foreman, keyed by `(parent, foreman)`.
     pub site_graces: BTreeMap<(ActorId, ActorId), Span>,
     /// The identity of each actor at its first start.
     pub peers: Vec<Peer>,
@@ -362,7 +362,7 @@ impl Checkers {
             .check(now, self.fault_free_since, facts, findings);
     }
 
-    /// Checks a record that a master has made durable.
+    /// Checks a journal record that a master has made durable.
     fn check_record(&mut self, now: Time, actor: ActorId, master: MasterId, record: &[u8]) {
         let findings = &mut Findings {
             now,

@@ -3,7 +3,8 @@
 //! Most events in a large simulation are either milliseconds away (packets, fsyncs and wake-ups) or
 //! about an hour away (attempts finishing). In a single heap, the distant events would slow down
 //! the near events, so only the current second is kept in a heap. The rest of the current minute
-//! uses one unsorted bucket per second, and later events use one bucket per minute.
+//! uses one unsorted bucket per second, and later events use one bucket per minute. Both
+//! units are rounded to powers of two.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};

@@ -86,9 +86,9 @@ impl Topology {
                 let is_far_from_gpus = gpus
                     .iter()
                     .all(|gpu| self.node_of_gpu(*gpu) != Some(**node));
-                // The lowest key wins, and `false` sorts first. The last field breaks ties towards
-                // the emptiest node, which has the most memory bandwidth left. This also keeps CPUs
-                // free near each GPU.
+                // The lowest key wins, and `false` sorts first. Ties go to the emptiest node, which
+                // has the most memory bandwidth left. Spreading tasks in this way also leaves some
+                // CPUs free on every node, for tasks that use that node's GPUs.
                 (
                     free < missing,
                     is_far_from_gpus,

@@ -138,6 +138,7 @@ mod tests {
 
     #[test]
     fn series_match_the_site_history() {
+        // Each bin is one second wide. The short task fills half of the bin that starts at 1 s.
         let running = running_tasks(&site(), 42.0);
         assert_eq!(running[..3], [(0.0, 1.0), (1.0, 1.5), (2.0, 1.0)]);
         assert_eq!(running.last(), Some(&(42.0, 0.0)));

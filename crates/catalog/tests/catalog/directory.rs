@@ -1,5 +1,8 @@
 //! Tests for `Directory`, the catalog's replicated state, with scripted and random commands. A
 //! prefix such as `c10_` names a guarantee in `docs/reference/guarantees.md`.
+//!
+//! The `version` in a reply is that of the affected item. It starts at 1, and 0 means that the item
+//! does not exist. The *revision* counts the changes to the whole directory.
 
 use std::collections::BTreeMap;
 
@@ -56,8 +59,8 @@ impl Fixture {
         }
     }
 
-    /// Runs a command in the session of `requester`. Checks the directory's invariants for the
-    /// first 100 entries.
+    /// Runs a command in the session of `requester`. Also checks the directory's invariants, while
+    /// the log has fewer than 100 entries.
     fn run(&mut self, requester: &Peer, command: CatalogCommand) -> CommandReply {
         let session = match self.sessions.get(requester) {
             Some(session) => *session,
@@ -193,6 +196,7 @@ fn renewal_advances_the_revision_only_if_the_value_changes() {
         value,
     };
     fixture.run(&master("fold"), renew(None));
+    // The project was registered with 5 waiting tasks, so this is the same value.
     fixture.run(&master("fold"), renew(Some(project(1, 5))));
     assert_eq!(fixture.directory.revision(), before);
     fixture.run(&master("fold"), renew(Some(project(1, 6))));
@@ -214,6 +218,7 @@ fn expiry_is_refused_after_a_renewal() {
     let mut fixture = Fixture::default();
     fixture.run(&master("fold"), register("fold", 1));
     let key = key(KeyKind::Project, "fold");
+    // `renewals` is how many renewals the catalog's leader had seen when it proposed the expiry.
     let expire = |renewals| CatalogCommand::Expire {
         key: key.clone(),
         renewals,
@@ -368,6 +373,7 @@ fn c10_retry_is_applied_once_and_evicted_session_is_refused() {
     fixture.directory.check();
 }
 
+/// The command version determines which commands are enabled. It starts at 1, and `Claim` needs 2.
 #[test]
 fn user_raises_the_command_version_one_step_at_a_time() {
     let mut fixture = Fixture::default();
@@ -488,8 +494,10 @@ fn primary_record_outlives_the_registration_and_fences_older_epochs() {
         Refusal::NotAllowed
     );
 
+    // The arguments are `claim(master id, epoch)` and `release(epoch)`.
     for (command, refusal) in [
-        // Master 1 runs in epoch 5 with standby 9. A second write that expects version 0 fails.
+        // Master 1 runs in epoch 5 with standby 9. The last argument is the record's expected
+        // version, so a second write with 0 fails.
         (set_primary(1, 5, Some(9), 0), None),
         (
             set_primary(1, 6, None, 0),
@@ -616,6 +624,7 @@ fn lists_are_paginated_and_filtered() {
             .len(),
         100
     );
+    // The glob matches n0500, n0510, ..., n0590, and likewise n1500 to n1590.
     assert_eq!(
         list(Pattern::Glob("n?5*0".to_owned()), None, u32::MAX)
             .items

@@ -116,8 +116,9 @@ pub fn open_for_command(keys: &Path) -> Result<(), CommandError> {
     );
     let state = TunnelState::of(&service);
     let is_rejected = keys.join(REJECTED_FILE).exists();
-    // Log in if the user can type a password and was not rejected before, or if a shared ssh
-    // connection is already open. Without a prompt, the service tries an unattended login.
+    // Log in here if the user can type a password and was not rejected before, or if an open shared
+    // ssh connection makes a password unnecessary. Otherwise, unless a login was rejected, let the
+    // background service try to log in without a password.
     let result = if can_prompt && !is_rejected || Ssh::shared(host)?.is_logged_in() {
         log_in(keys, host)
     } else if is_rejected {
@@ -185,8 +186,8 @@ fn service_name(keys: &Path) -> String {
     )
 }
 
-/// Forwards the connections that the user's commands make to `entrance` through the ssh session's
-/// `pipes`, until the session ends.
+/// Accepts connections from the user's commands at `entrance`, and forwards them through the ssh
+/// session's `pipes`. Returns when the session ends.
 pub(super) async fn serve(pipes: Pipes, entrance: &Entrance, keys: &Path) -> io::Result<()> {
     let (opener, requests) = Opener::new();
     *lock_session() = Some((opener, Tasks::new()));

@@ -30,8 +30,8 @@ impl SharedDirectory {
         if !has_workers || options.sandbox {
             return None;
         }
-        // Run in place on request. It is also the default when Muster is invoked as `makeflow` on a
-        // batch system with a shared file system.
+        // Run in place on request. It is also the default when Muster is invoked under the original
+        // tool's name, `makeflow`, on a batch system with a shared file system.
         if !(options.in_place || has_shared_file_system && options.has_original_name) {
             if has_shared_file_system {
                 reporter.message(
@@ -62,8 +62,8 @@ impl Engine<'_> {
     /// Checks the workers, and fails if batch jobs can no longer be submitted.
     ///
     /// If a worker cannot see the user's directory, the waiting in-place rules are cancelled so
-    /// that they run in sandboxes instead. Rules at a separately running master are not cancelled,
-    /// because other workers of that master may see the directory.
+    /// that they run in sandboxes instead. This does not apply if the rules were submitted to a
+    /// project (a separately running master), because its other workers may see the directory.
     pub fn check_workers(&mut self) -> Result<(), CommandError> {
         let has_project = self.has_project();
         let Some(master_queue) = &mut self.master_queue else {

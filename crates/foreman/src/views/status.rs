@@ -66,14 +66,16 @@ impl Foreman {
 
     fn status(&self, now: Time, link: LinkId, child_replies: SiteReplies) -> StatusReply {
         let spooled_count = self.journal.spool().results.len() as u64;
+        // `held_count` counts the tasks that parents have leased to this foreman. `leased` counts
+        // those that it has passed on to children, including tasks whose outputs are arriving.
         let leased = self.leases.sched.counts().leased + self.leases.arrivals.len() as u64;
-        let lease_count = self.leases.by_task.len() as u64;
+        let held_count = self.leases.by_task.len() as u64;
         // `TaskCounts` is shared with the master, so a foreman fills it in by analogy. Every task
         // that the foreman holds is `submitted`. A result that is spooled (stored here until the
         // master acknowledges it) is both `accounted` and `undelivered`.
         let tasks = TaskCounts {
-            submitted: lease_count + spooled_count,
-            waiting: lease_count.saturating_sub(leased),
+            submitted: held_count + spooled_count,
+            waiting: held_count.saturating_sub(leased),
             leased,
             accounted: spooled_count,
             delivered: 0,
@@ -182,8 +184,8 @@ impl Foreman {
     }
 }
 
-/// Returns the link to the child that has a task. A task without a lease has either ended or not
-/// arrived yet; only its master can tell which.
+/// Returns the link to the child that has a task. A task that is unknown here is reported as
+/// waiting. It may also have ended, but only its master can tell.
 fn link_to_task(
     by_task: &LeaseMap,
     children: &ChildRegistry,

@@ -1,4 +1,5 @@
-//! The outcome of a queue's task, with its downloaded files.
+//! What an application gets back from its queue when a task ends: the outcome and the downloaded
+//! files.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -53,8 +54,8 @@ pub struct DownloadedFiles {
     /// The outputs that are kept at their site, each as a name and a reference that other tasks can
     /// use as an input.
     pub site_outputs: Vec<(String, String)>,
-    /// What is needed to recreate the layout of `site_outputs`. The list has the name of each
-    /// executable output, followed by a reference to each archive of symbolic links and empty
+    /// What is needed to recreate the layout of `site_outputs`. The list first has the names of all
+    /// executable outputs, and then references to the archives that hold symbolic links and empty
     /// directories.
     pub site_layout: Vec<String>,
     /// Declared outputs that were not returned.

@@ -1,9 +1,9 @@
 //! Stores the tail of each recorded task's standard output and error, within a size limit that all
 //! runs share.
 //!
-//! Output is appended to segment files, which are deleted whole, oldest first. Segments of
-//! successful tasks are deleted before the others. A record gives the segment and position of a
-//! task's output.
+//! Output is appended to segment files, which are deleted whole, oldest first. Successful and
+//! unsuccessful tasks use separate segments, and those of successful tasks are deleted first. A
+//! run's record refers to each task's output with a `StreamPlace`.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
@@ -21,7 +21,8 @@ use crate::records::dirs;
 pub struct StreamPlace {
     segment: String,
     offset: u64,
-    /// The number of bytes that the task wrote to standard output and to standard error.
+    /// The number of bytes that the task wrote to standard output and to standard error. Only the
+    /// last `STREAM_BYTES_MAX` bytes of each are stored.
     pub written: [u64; 2],
 }
 
@@ -182,6 +183,7 @@ mod tests {
                 .expect("the streams are not empty")
         };
         let failed = add(0, false);
+        // 200 tails of 64 KiB take 12.5 MiB, which exceeds the limit of 8 MiB.
         let done = Vec::from_iter((1..=200).map(|n| add(n, true)));
 
         let [stdout, stderr] = failed

@@ -1,5 +1,5 @@
-//! Tracks running tasks that were told to exit, which lets them save their state before they are
-//! cancelled.
+//! Tracks running tasks that are being stopped gracefully. Such a task is told to exit, and gets a
+//! grace period in which to save its state before it is cancelled.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,8 @@ impl StoppingTasks {
 
     /// Returns the earliest deadline among the tasks that are still running.
     pub fn deadline(&self, tasks: &LiveTasks) -> Option<Deadline> {
-        // Ignore tasks that have already reported, because downloading their files may take longer.
+        // A task that has reported its result has no lease any more. Its deadline no longer
+        // applies, because downloading its files may take longer.
         let running = self
             .0
             .iter()
@@ -47,7 +48,9 @@ impl StoppingTasks {
         self.0.retain(|task, give_up_at| {
             let is_finished = match tasks.stage_of(*task) {
                 Some(TaskStage::Leased { .. }) => *give_up_at <= now,
+                // The result was reported in time, and is still being received.
                 Some(TaskStage::Arriving { .. }) => false,
+                // The task has lost its running attempt, or has ended.
                 Some(TaskStage::Ready | TaskStage::Ahead { .. }) | None => true,
             };
             finished.extend((is_finished && state.open.contains_key(task)).then_some(*task));

@@ -79,20 +79,20 @@ pub fn logs(args: &LogsArgs) -> Result<ExitCode, CommandError> {
     runtime()?.block_on(async {
         let client = master.connect(RECONNECT_TIMEOUT).await?;
         let numbering = client.numbering().await?;
-        // Fail if the master has lost the task. A number above `last_used` was never submitted,
-        // which `OutputReader` reports later.
+        // Fail if the task was submitted but the master has lost it. If it was never submitted (its
+        // number is above `last_used`), `OutputReader` reports that later.
         if task <= numbering.last_used {
             existing_tasks(&args.task, &name, &numbering)?;
         }
         let mut has_checkpoints = false;
-        let check_record = |record: &TaskRecord| {
+        let note_checkpoints = |record: &TaskRecord| {
             has_checkpoints = record.has_checkpoints;
             Ok(())
         };
         // `stores_submits` serves as a version check here: it is false for older masters.
         if args.follow && client.stores_submits() && task <= numbering.last_used {
             TaskFilter::of(vec![(task, task)])
-                .for_each(&client, check_record)
+                .for_each(&client, note_checkpoints)
                 .await?;
         }
         // Subscribe to the outcome before reading, because the master drops an outcome once the
@@ -153,7 +153,7 @@ fn print_recorded(
         )));
     };
     // `saved` holds the last bytes of standard output and standard error, in that order.
-    let stderr = Some(&saved[1]).filter(|_| stream_index == 0 && entry.failure.is_some());
+    let failure_stderr = Some(&saved[1]).filter(|_| stream_index == 0 && entry.failure.is_some());
     let (saved, total_bytes) = (&saved[stream_index], location.written[stream_index]);
     let first_saved_offset = total_bytes - saved.len() as u64;
     if first_saved_offset > from {
@@ -168,7 +168,7 @@ fn print_recorded(
             .get(from.saturating_sub(first_saved_offset) as usize..)
             .unwrap_or_default(),
     )?;
-    stderr.map_or(Ok(()), |bytes| {
+    failure_stderr.map_or(Ok(()), |bytes| {
         Ok(io::stderr().write_all(bytes).map_err(stdout_error)?)
     })
 }
@@ -192,8 +192,8 @@ struct OutputReader<'a> {
     printed_bytes: u64,
     /// Whether the last read found the file smaller than the part already printed.
     has_file_shrunk: bool,
-    /// Whether the task resumes from checkpoints. If so, each attempt begins with output that was
-    /// already printed.
+    /// Whether the task resumes from checkpoints. If so, a new attempt's output includes that of
+    /// the earlier attempts, so printing continues at the same offset.
     has_checkpoints: bool,
 }
 

@@ -121,8 +121,8 @@ impl Backend for Remote {
                 DataUnavailable::Storage
             }
         };
-        // Get the size first to check the download, because `rclone cat` succeeds for a missing
-        // object and concatenates all objects below a directory.
+        // `rclone cat` succeeds even if `path` is missing, or is a directory (whose objects it
+        // concatenates). To detect both cases, get the object's size and compare it afterwards.
         let bytes = match expected {
             Some(file) => file.bytes,
             None => {
@@ -216,8 +216,8 @@ impl Backend for Remote {
                 "--use-server-modtime",
                 "--metadata",
             ])
-            // `--metadata` preserves the objects' modes. Override the owner, which only root could
-            // preserve.
+            // `--metadata` preserves the objects' modes. It would also restore their owners, which
+            // only root may do, so set the owner to the current user.
             .arg(format!(
                 "--metadata-set=uid={}",
                 rustix::process::geteuid().as_raw()

@@ -1,9 +1,11 @@
 //! Decides which attempts on an unprivileged worker get an overlay mount for their large inputs.
 //!
-//! An overlay avoids copying the inputs for each slot, but only root can mount an overlay directly.
-//! Other users need a user namespace. User namespaces break setuid programs, so overlays are
-//! optional. The namespace belongs to a slot's supervisor, the process that runs the slot's
-//! attempts.
+//! A worker runs attempts in parallel slots, and each slot normally needs its own copy of the
+//! inputs. An overlay avoids these copies. Without root, however, mounting one requires a user
+//! namespace, which breaks setuid programs. Overlays are therefore optional.
+//!
+//! The namespace is created by a slot's *supervisor*, the process that runs the slot's attempts.
+//! Changing the namespace means replacing that process.
 
 use muster_executor::{Confinement, RunSpec, UserNamespace};
 
@@ -53,8 +55,8 @@ impl OverlayRule {
     }
 }
 
-/// Remembers which confinement (the namespaces that isolate a task) a slot's supervisors obtained
-/// for each `UserNamespace` setting. A supervisor may get less than it asks for.
+/// A supervisor asks for a `UserNamespace` setting, but the host may not allow it. This remembers,
+/// for each setting, the confinement (the namespaces) that a slot's supervisor actually got.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct KnownConfinements {
     as_configured: Option<Confinement>,
@@ -70,7 +72,7 @@ impl KnownConfinements {
     /// Returns whether a supervisor with the confinement `current` must be replaced for a run that
     /// wants `namespace`.
     ///
-    /// A supervisor with a plain mount namespace can already mount overlays, so it is always kept.
+    /// A supervisor with `MountNamespace` is privileged and can mount overlays, so it is kept.
     /// Any other supervisor is replaced, unless that is known to change nothing. For example, if
     /// the host forbids user namespaces, asking again for `ForOverlay` would give the same
     /// confinement.

@@ -1,4 +1,8 @@
 //! Environment variables that confine threads, `mpirun` and `srun` to their task's cores and node.
+//!
+//! A worker often runs many tasks inside one batch job. Left alone, a parallel program in any of
+//! these tasks would assume that it owns all of the job's cores and nodes. Variables are not enough
+//! for Slurm's `srun`, so tasks also get a wrapper script for it in their `PATH`.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -67,9 +71,9 @@ pub(super) struct Launchers {
 impl Launchers {
     /// Detects this process's batch job.
     ///
-    /// `srun` is confined to this node only if `serves_site` is true. Otherwise the worker belongs
-    /// to a `muster run` inside the user's own job, whose tasks need `srun` to reach the other
-    /// nodes.
+    /// `srun` is confined to this node only if `serves_site` is true. Otherwise the worker was
+    /// started by `muster run` inside the user's own job, and its tasks need `srun` to reach that
+    /// job's other nodes.
     pub fn detect(serves_site: bool) -> Launchers {
         let job_and_node = variable("SLURM_JOB_ID")
             .zip(variable("SLURMD_NODENAME"))
@@ -118,8 +122,8 @@ pub(super) fn remove_launcher(variables: &mut Vec<(String, String)>) {
         SLURM_PROCID SLURM_LOCALID SLURM_NODEID SLURM_GTIDS SLURM_TASK_PID SLURM_NTASKS SLURM_NPROCS \
         PBS_NODENUM PBS_TASKNUM PBS_VNODENUM";
     variables.retain(|(name, _)| !PREFIXES.split(' ').any(|prefix| name.starts_with(prefix)));
-    // Set the node count to 1, because a login shell may put the real `srun` back at the front of
-    // `PATH`, and it would then run the program on every node.
+    // A login shell may reset `PATH`, so that a task gets the real `srun` instead of the wrapper.
+    // Set the node count to 1, or the real `srun` would run the program on every node.
     for (name, count) in variables {
         if matches!(name.as_str(), "SLURM_NNODES" | "SLURM_JOB_NUM_NODES") {
             "1".clone_into(count);

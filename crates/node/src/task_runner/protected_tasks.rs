@@ -23,6 +23,7 @@ impl TaskProtection {
         let is_limited = match self.access.protection {
             Protection::None => false,
             Protection::Landlock | Protection::Namespace => {
+                // A task without a submitter belongs to the project's owner, and is exempt too.
                 template.submitter.is_some()
                     && template.submitter.as_deref() != self.own_person.as_deref()
             }

@@ -47,7 +47,7 @@ impl PercentileChart {
         };
         let rows = self.rows.iter().enumerate().map(|(n, row)| {
             let y = axes.top + ROW_PX * (n as f64 + 0.5);
-            draw(&axes, row, y)
+            draw_row(&axes, row, y)
         });
         // Draw the axis without ticks, because `draw_grid` draws the labels.
         let mut no_ticks = axes.x.ticks(1);
@@ -148,7 +148,7 @@ fn draw_grid(axes: &Axes) -> Markup {
 }
 
 /// Draws one row at height `y`: its name, and its percentile markers joined by a line.
-fn draw(axes: &Axes, row: &PercentileRow, y: f64) -> Markup {
+fn draw_row(axes: &Axes, row: &PercentileRow, y: f64) -> Markup {
     let name = tag("text").attr("class", "tick").attr("text-anchor", "end");
     let name = name.coord("x", axes.left - 14.0).coord("y", y + 4.5);
     let to_pixels = |value: f64| {

@@ -11,7 +11,7 @@ use crate::csv;
 use crate::outcome::describe_group;
 use crate::table::Table;
 
-/// Returns the project's totals, beside the predicted totals if there are any.
+/// Returns the project's totals, beside the simulator's predicted totals if there are any.
 pub fn totals(history: &History, prediction: Option<&Prediction>) -> Table {
     let columns = ["figure", "measured"]
         .into_iter()
@@ -126,6 +126,7 @@ pub fn attempts(history: &History) -> Table {
         }
     };
     row("results".to_owned(), history.done);
+    // Unassigned tasks ended without any attempt, so they do not count here.
     row(
         "failed".to_owned(),
         history.failed - history.failed_unassigned,

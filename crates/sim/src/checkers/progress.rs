@@ -33,7 +33,7 @@ struct TaskProgress {
     cancelled: BTreeSet<AttemptNo>,
     /// For each unacknowledged checkpoint, when it reached the master and how much run time it
     /// saved.
-    reported: BTreeMap<AttemptNo, (Time, Span)>,
+    unacknowledged_checkpoints: BTreeMap<AttemptNo, (Time, Span)>,
     /// The last checkpoint that the master acknowledged: its attempt, arrival time and run time.
     acknowledged_checkpoint: Option<(AttemptNo, Time, Span)>,
     /// Whether any result has reached the master.
@@ -82,7 +82,7 @@ impl ProgressChecker {
                 (Frame::Reports(reports), Some(master)) => reports
                     .reports
                     .iter()
-                    .for_each(|report| self.reported(now, master, report)),
+                    .for_each(|report| self.on_report(now, master, report)),
                 (Frame::Inventory(inventory), Some(_)) => inventory
                     .held
                     .iter()
@@ -126,7 +126,9 @@ impl ProgressChecker {
             Frame::Ack(ack) => {
                 for (task, attempt_no) in &ack.attempts {
                     let progress = self.progress_mut(ack.master, *task);
-                    if let Some((at, run_time)) = progress.reported.remove(attempt_no) {
+                    if let Some((at, run_time)) =
+                        progress.unacknowledged_checkpoints.remove(attempt_no)
+                    {
                         progress.acknowledged_checkpoint = Some((*attempt_no, at, run_time));
                     }
                 }
@@ -136,8 +138,8 @@ impl ProgressChecker {
                     let progress = self.progress_mut(cancel.master, *task);
                     if progress.cancelled.insert(*attempt_no)
                         && !progress.has_result
-                        // A cancellation queued at the very time of the inventory is the reply to
-                        // it.
+                        // The `Cancel` is a reply to the inventory if the master queued it at the
+                        // instant at which the inventory arrived.
                         && progress.leader == Some((*attempt_no, child, queued_at))
                     {
                         cancelled_leaders.push(AttemptId::new(cancel.master, *task, *attempt_no));
@@ -149,7 +151,7 @@ impl ProgressChecker {
         cancelled_leaders
     }
 
-    fn reported(&mut self, now: Time, master: MasterId, report: &AttemptReport) {
+    fn on_report(&mut self, now: Time, master: MasterId, report: &AttemptReport) {
         let AttemptEnd::Ran(ran) = &report.end else {
             return;
         };
@@ -167,7 +169,7 @@ impl ProgressChecker {
             .filter(|_| ran.is_interrupted() && !has_other_leader)
         {
             progress
-                .reported
+                .unacknowledged_checkpoints
                 .insert(report.attempt_no, (now, saved.run_time));
         }
     }
@@ -185,11 +187,11 @@ impl ProgressChecker {
             .iter()
             .filter(|(other, _)| **other != attempt_no)
             .peekable();
-        // A speculative copy at another child has the same attempt number as the leader. Don't let
-        // the copy replace the leader.
+        // A slow attempt may get a speculative copy at another child, under the same attempt
+        // number. A copy of the leader must not replace the leader.
         let is_speculative_copy = progress
             .leader
-            .is_some_and(|(leader, at, _)| leader == attempt_no && at != child);
+            .is_some_and(|(leader, holder, _)| leader == attempt_no && holder != child);
         if !is_speculative_copy
             && others.peek().is_some()
             && others.all(|(_, last_known)| has_less_progress(last_known))

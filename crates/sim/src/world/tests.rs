@@ -1,12 +1,11 @@
 //! Tests of the simulated world with a minimal state machine.
 //!
-//! The tests search a log with lines such as `0 link down`, in which actor 0 is the master and
-//! actor 1 is the worker. The line `1 left` means that the worker sent a frame. A cut is a network
-//! partition in one direction. A gated frame waits until its journal record is durable.
+//! `master_and_worker(seed, ..)` creates a world in which the worker usually sends two numbered
+//! frames per second. Most tests inject a fault at 10 s, such as a *cut*: a network partition in
+//! one direction. If the link stays silent, the idle timeout closes it between 19 s and 23 s.
 //!
-//! The worker sends two numbered frames per second. Faults begin at 10 s, and the idle timeout then
-//! closes a silent link between 19 s and 23 s. The first argument of `master_and_worker` is the
-//! random seed.
+//! The tests then search a log with lines such as `0 link down`, in which actor 0 is the master and
+//! actor 1 is the worker. The line `1 left` means that a frame has left the worker.
 
 use muster_proto::machine::{Deadline, FetchResult, Gate, Machine, Urgency};
 use muster_proto::peer::Role;
@@ -117,6 +116,7 @@ fn paused_process_receives_its_backlog_on_resume() {
     assert_eq!(world.observer.count("down"), 0);
 }
 
+/// The worker journals each number, and sends its frame with `Gate::Durable`.
 #[test]
 fn gated_frame_is_sent_only_once_its_record_is_durable() {
     let mut world = master_and_worker(7, TestMachine::RECORDING);

@@ -2,7 +2,8 @@
 //! worker queues further runs in a busy slot. The worker *recalls* a queued run that could start
 //! sooner in another slot.
 //!
-//! `first(n)` is the first attempt at task `n`, and `template(n, _)` requests `n` cores.
+//! `first(n)` is the first attempt at task `n`, and `template(1, &[9])` requests one core and
+//! input file 9. `end_run(run, None)` confirms that a run was recalled before it started.
 //! `summarize_reports` returns the pair (finished attempts, lost attempts).
 
 use muster_proto::machine::FetchResult;
@@ -71,6 +72,7 @@ fn the_first_queued_run_takes_the_slot_of_a_run_that_ends() {
     for run in [3, 4, 5, 7] {
         harness.end_run(RunId(run), success_after(Span::millis(1), Vec::new()));
     }
+    // Task 1 and the six short tasks have all finished.
     assert_eq!(summarize_reports(&harness.take_frames(link)).0.len(), 7);
 }
 
@@ -87,6 +89,7 @@ fn tasks_with_fast_abort_or_different_resources_are_not_queued() {
     assert_eq!(harness.take_started().len(), 1 + 2);
 
     let (mut harness, link, _) = worker_with_short_runs(4);
+    // A two-core task is not queued behind one-core runs.
     harness.assign(link, &template(2, &[]), &[first(20)]);
     assert_eq!(harness.take_started_or_queued(), []);
 }
@@ -140,7 +143,8 @@ fn nothing_is_queued_behind_a_recalled_run() {
             .iter()
             .any(|(_, after, _)| *after == Some(RunId(run)))
     };
-    // Run 6 may already have left the slot of run 2, so no run can queue behind it.
+    // Until the recall is confirmed, it is unknown whether run 6 is still queued behind run 2. No
+    // run can therefore be queued behind either of them.
     assert!(
         !has_follower(6) && !has_follower(2) && has_follower(3),
         "{started:?}"
@@ -150,6 +154,7 @@ fn nothing_is_queued_behind_a_recalled_run() {
 #[test]
 fn a_cancelled_run_leaves_its_queue_and_the_others_keep_their_order() {
     let (mut harness, link, _) = worker_with_short_runs(12);
+    // One slot has the runs 2, 6 and 10, in that order.
     harness.cancel(link, &[first(6)]);
     assert_eq!(harness.killed, [RunId(6)]);
     harness.end_run(RunId(6), KILLED);
