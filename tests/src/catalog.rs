@@ -310,7 +310,8 @@ fn histories_are_linearizable_while_replicas_are_killed_and_paused() {
     assert_replicas_agree(&replicas, 3);
 }
 
-/// Checks the JSON output and exit codes of the settings commands.
+/// Checks the JSON output and exit codes of the commands that read and write keys (settings). A
+/// version counts the writes to one key, and a revision counts the changes to the whole catalog.
 #[test]
 fn settings_have_versions_and_watchers() {
     let fixture = Fixture::new();
@@ -324,6 +325,7 @@ fn settings_have_versions_and_watchers() {
     assert_eq!((&put["ok"], &put["version"]), (&json!(true), &json!(1)));
     let initial_revision = put["revision"].as_u64().expect("a revision") - 1;
     assert_eq!(replicas.run("get a").ended_with(0).stdout, "x y\n");
+    // `cas KEY VERSION VALUE` writes only if the key has that version. A missing key has version 0.
     let cas = "cas a 1 z --json";
     assert_eq!(replicas.run(cas).ended_with(0).json()["version"], 2);
     let again = replicas.run(cas).ended_with(1).json();
@@ -448,6 +450,7 @@ fn five_replicas_continue_without_two_and_a_minority_reports_no_quorum() {
         replicas.daemons[leader].start();
         replicas.daemons[other].start();
     });
+    // Leave only a minority running. `check_histories` has set the key `healed` to 1.
     for n in 0..3 {
         replicas.daemons[n].kill();
     }
@@ -514,6 +517,7 @@ fn a_wiped_replica_replaces_its_old_member() {
         let now = node_ids(&replicas);
         now.len() == 3 && now != before && replicas.voters() == 3
     });
+    // Without replica 0, a quorum needs the wiped replica.
     replicas.daemons[0].kill();
     assert_eq!(replicas.run("get x").ended_with(0).stdout, "1\n");
     replicas.run("put x 2").ended_with(0);

@@ -45,6 +45,7 @@ fn wide_task_is_not_starved_by_small_tasks() {
     until_true("the wide task has run", LONG, || {
         finished_labels(&fixture).contains(&"wide".to_owned())
     });
+    // A starved task would finish after all 100 small tasks.
     let wide_position = finished_labels(&fixture)
         .iter()
         .position(|label| label == "wide");

@@ -10,6 +10,7 @@ use crate::daemon::Daemon;
 use crate::fixture::{Fixture, Running};
 use crate::wait::{SOON, until_true};
 
+/// Starts the master of project `p`, and a worker.
 fn start_project(fixture: &Fixture) -> [Daemon<'_>; 2] {
     let mut master = Daemon::master(fixture, "p");
     [Daemon::worker(fixture, "w", &master.address(), 2), master]
@@ -17,7 +18,7 @@ fn start_project(fixture: &Fixture) -> [Daemon<'_>; 2] {
 
 #[test]
 fn unsaved_result_is_saved_later_without_rerunning() {
-    for (first, second) in [
+    for (start, recovery) in [
         ("run", "run --resume TASK"),
         ("run --on p", "run --on p --resume TASK"),
         ("submit --wait", "wait"),
@@ -36,10 +37,10 @@ fn unsaved_result_is_saved_later_without_rerunning() {
         fixture.write("out/b/in the way", "");
         let task = "--output-dir out --output a --output b sh s";
 
-        let failed = fixture.run(format!("{first} {task}"), SOON).ended_with(1);
+        let failed = fixture.run(format!("{start} {task}"), SOON).ended_with(1);
         fs::remove_dir_all(fixture.work().join("out/b")).expect("a directory");
         fixture
-            .run(second.replace("TASK", task), SOON)
+            .run(recovery.replace("TASK", task), SOON)
             .ended_with(0);
         fixture
             .run(format!("run --resume-changed {task}"), SOON)
@@ -50,7 +51,7 @@ fn unsaved_result_is_saved_later_without_rerunning() {
             ["out/a", "out/b", "ledger"].map(|name| fixture.read(name)),
             // The single line in `ledger` shows that the task ran once.
             ["made\n", "made\n", "\n"],
-            "{second}"
+            "{recovery}"
         );
     }
 }
@@ -86,20 +87,22 @@ fn last_selector_explains_itself_and_commands_are_shown_with_bash() {
     fixture
         .run("submit 'cat <(echo hi); exit 3'", SOON)
         .ended_with(0);
-    let plain = fixture.run("wait last", SOON).ended_with(1).stderr;
+    let before_run = fixture.run("wait last", SOON).ended_with(1).stderr;
     let json = fixture.run("run --on p --json true", SOON).json();
 
-    let stderr = fixture.run("wait last", SOON).ended_with(1).stderr;
+    // `last` still means the failed submit, although the `run` is newer, so `wait` points this out.
+    let after_run = fixture.run("wait last", SOON).ended_with(1).stderr;
     fixture.run("wait here", SOON).ended_with(0);
 
     assert!(
-        plain.contains("bash -c") && !plain.contains("`last`"),
-        "{plain}"
+        before_run.contains("bash -c") && !before_run.contains("`last`"),
+        "{before_run}"
     );
     assert!(
-        stderr.contains("`last` is task 1 of `muster submit"),
-        "{stderr}"
+        after_run.contains("`last` is task 1 of `muster submit"),
+        "{after_run}"
     );
+    // The first task of the `run` is the master's second task.
     assert_eq!([&json["task"], &json["task_at_master"]], [1, 2]);
     for view in ["explain 1", "status --tasks 1", "runs 1"] {
         assert!(fixture.run(view, SOON).stdout.contains("bash -c"), "{view}");
@@ -139,6 +142,7 @@ fn in_place_resume_reruns_for_edited_inputs_and_warns_of_other_changes() {
     until_true("the task runs", SOON, || {
         fixture.work().join("began").exists()
     });
+    // Edit the input after the task has read it, so that the next resume must rerun the task.
     fixture.write("deck", "2");
     fixture.write("go", "");
     first.finish(SOON).ended_with(0);
@@ -146,6 +150,7 @@ fn in_place_resume_reruns_for_edited_inputs_and_warns_of_other_changes() {
     fixture.run(line, SOON).ended_with(0);
     assert_eq!(fixture.read("out/x"), "2m");
     assert_eq!(fixture.run(line, SOON).stderr, " all tasks are done\n");
+    // The command does not name `module`, so a change to that file only causes a warning.
     fixture.write("module", "n");
     assert!(
         fixture
@@ -297,6 +302,7 @@ fn a_retry_warns_if_the_other_tasks_had_another_version_of_a_shared_input() {
             .run(format!("{front_end} grep {{}} model ::: a b"), SOON)
             .ended_with(1);
 
+        // `grep b model` has failed. Retry it with the same file, and then with a corrected file.
         let warned = [("a", 1), ("a b", 0)].map(|(model, status)| {
             fixture.write("model", model);
             let retry = fixture.run("retry", SOON).ended_with(0);

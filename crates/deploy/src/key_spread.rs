@@ -1,5 +1,5 @@
 //! Sends an updated list of trusted and revoked keys to every daemon that this host can find, and
-//! reports which daemons confirmed it. Those daemons forward the list to the others.
+//! reports which daemons confirmed it. The list spreads from those daemons to the others.
 //!
 //! There are two kinds of confirmation. A daemon that this command *reaches* confirms on the same
 //! connection. Any other host polls for the list and confirms later, which
@@ -35,7 +35,8 @@ pub struct KeyDistribution {
     reached_host_keys: BTreeSet<Digest>,
     /// The names of the processes that were found but did not confirm, such as `east/foreman/f1`.
     unconfirmed: BTreeSet<String>,
-    /// Hosts that may run a master that this command could not reach.
+    /// Hosts that may run a master that this command could not reach. The caller warns that it
+    /// cannot list a revoked person's tasks there.
     pub unreached_master_hosts: Vec<Peer>,
 }
 
@@ -101,9 +102,9 @@ impl KeyDistribution {
         };
         timeout(CONFIRMATION_TIMEOUT, wait_for_hosts).await.ok();
         distribution.report(authority, &hosts);
-        // Some hosts with the master role confirmed without being reached. Such a host may run only
-        // a standby, so it counts as having an unreached master only if the catalog lists an
-        // unconfirmed master at its site, or if the catalog gave no list at all.
+        // Look for masters that are running but were not reached. If a host with the master role
+        // confirmed by itself, it runs either such a master or only a standby. Assume a master if
+        // the catalog lists an unconfirmed master at that site, or if the catalog gave no list.
         let master_prefix = |host: &JoinedMember| format!("{}/master/", host.peer.site);
         let has_unconfirmed_master = |host: &JoinedMember| {
             distribution

@@ -94,8 +94,8 @@ async fn latency_us(client: &Client) -> Result<u64, CommandError> {
 
 /// Measures the throughput of transfers.
 ///
-/// A task with a new input is compared to one without: the difference is the time of two transfers, to the foreman and
-/// to the worker.
+/// Times a task with an uncached input, and the same task without inputs. The difference is the
+/// time of two transfers: to the foreman, and from there to the worker.
 async fn bytes_per_s(client: &Client, dir: &Path) -> Result<u64, CommandError> {
     let mut transfer_times_us = Vec::new();
     for round in 0..TRANSFERS {
@@ -143,11 +143,11 @@ async fn worker_restart_us(federation: &EmbeddedFederation) -> Result<u64, Comma
     let (normal_time, _) = run_tasks(client, &empty_task, Clock::start()).await?;
     federation.kill_worker(0);
     let (time_after_kill, _) = run_tasks(client, &empty_task, Clock::start()).await?;
-    let pause_us = u64::try_from(RESTART_DELAY.as_micros()).unwrap_or(u64::MAX);
+    let restart_delay_us = u64::try_from(RESTART_DELAY.as_micros()).unwrap_or(u64::MAX);
     Ok(time_after_kill
         .0
         .saturating_sub(normal_time.0)
-        .max(pause_us))
+        .max(restart_delay_us))
 }
 
 fn median(mut values: Vec<u64>) -> u64 {

@@ -1,5 +1,8 @@
-//! The end of a turn. A turn is a batch of inputs followed by a tick. Inputs defer most of their
-//! work to the tick, which runs it in a fixed order.
+//! Runs the foreman's deferred work at the end of a turn.
+//!
+//! A turn is a batch of inputs followed by a tick. The inputs are mainly frames from the foreman's
+//! parents, which lease tasks to it, and from its children, which run the tasks. Their handlers
+//! defer most work to the tick, which does it in a fixed order.
 
 use muster_proto::Time;
 use muster_sched::send_now;
@@ -13,14 +16,11 @@ use crate::{Effect, Foreman};
 impl Foreman {
     /// Finishes a turn by emitting the effects of its inputs.
     ///
-    /// Each step runs after the steps that give it work, and frames are sent after the records that
-    /// they depend on. A step that creates work for an earlier step sets `needs_tick`.
+    /// Each step runs after the steps that give it work, and frames are sent after the journal
+    /// records that they depend on. A step that creates work for an earlier step requests another
+    /// tick by setting `leases.needs_tick`.
     pub(crate) fn finish_turn(&mut self, now: Time, out: &mut Vec<Effect>) {
         self.leases.needs_tick = false;
-        // Step 7 sends two delayed reports: activity (what is running) and backlog (what is
-        // queued). A tick normally starts both timers, and each timer causes another tick when it
-        // expires, so the two would wake each other forever. To break the cycle, a tick caused only
-        // by the backlog timer does not start the activity timer.
         let is_backlog_tick =
             !self.needs_tick && self.backlog.deadline().is_some_and(|due| due.at <= now);
 
@@ -35,8 +35,8 @@ impl Foreman {
         self.use_free_space(out);
         self.writes.poll_fetches(&mut self.cache, out);
 
-        // 3. Queue the reserves of disconnected masters (tasks that the site may start without
-        //    them), and assign ready leases to slots.
+        // 3. Queue the tasks that the site may start while their master is disconnected (that
+        //    master's reserve), and assign ready leases to slots.
         self.restart_lost(out);
         self.update_reserves(now, out);
         if self.policy.is_open() && !self.offers.is_stalled() {
@@ -57,7 +57,10 @@ impl Foreman {
         self.stage_reserves(now, out);
         self.send_offer(out);
 
-        // 7. Report the resulting state.
+        // 7. Report the activity (what is running) and the backlog (what is queued). Each report is
+        //    delayed by a timer. A tick normally starts both timers, and an expired timer causes a
+        //    tick, so the two would wake each other forever. A tick caused only by the backlog
+        //    timer therefore does not start the activity timer.
         if let Some(activity) = &mut self.activity
             && (!is_backlog_tick || activity.deadline().is_some())
         {

@@ -35,8 +35,8 @@ pub enum ListFormat {
 pub struct TaskFilter {
     ranges: Vec<TaskRange>,
     property: Option<Property>,
-    /// The submission that the selector refers to, if it is `here` (the latest from this directory)
-    /// or asks for the latest from this computer.
+    /// The selected submission, if the user wrote `last` (the latest from this host) or `here` (the
+    /// latest from this directory).
     last_submit: Option<LastSubmit>,
 }
 
@@ -116,7 +116,7 @@ impl TaskFilter {
         }
     }
 
-    /// Whether a task has the selected state, phase or category.
+    /// Returns whether the condition on the state, phase or category holds for a task.
     pub fn holds(&self, record: &TaskRecord) -> bool {
         self.property
             .as_ref()
@@ -297,7 +297,7 @@ pub fn print_tasks(
     }
 }
 
-/// Returns the groups of waiting tasks that no connected worker can run, keyed by each group's
+/// Returns the queues of waiting tasks that no connected worker can run, keyed by each queue's
 /// first task.
 async fn blocked_queues(client: &Client) -> Result<BTreeMap<TaskId, WaitingQueue>, CommandError> {
     let queues = client.overview().await?.unwrap_or_default().queues;
@@ -347,8 +347,8 @@ fn table_line(record: &TaskRecord, blocked: Option<&WaitingQueue>) -> String {
     table_row(cells, &command)
 }
 
-fn table_row([task, state, exit, host, seconds]: [&str; 5], command: &str) -> String {
-    format!("{task:>8} {state:9} {exit:>4} {host:24} {seconds:>9}  {command}\n")
+fn table_row([task, phase, exit, host, seconds]: [&str; 5], command: &str) -> String {
+    format!("{task:>8} {phase:9} {exit:>4} {host:24} {seconds:>9}  {command}\n")
 }
 
 /// Returns the JSON form of a task in lists.

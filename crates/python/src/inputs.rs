@@ -1,4 +1,5 @@
-//! Converts task inputs and dependencies from Python values.
+//! Converts task inputs and dependencies from Python values to the types of the client-side queue
+//! through which a Python program submits tasks.
 
 use std::path::PathBuf;
 
@@ -83,9 +84,8 @@ pub fn parse_dependency((number, is_id, option, (output, name)): Awaited) -> PyR
             )));
         }
     };
-    // A `Dependency` waits for the tasks with the numbers `first..=last` in this queue, so task
-    // number 7 is `(7, 7)`. A `first` of 0 marks `last` as an id at the master, so id 7 is `(0,
-    // 7)`.
+    // `first..=last` is normally a range of task numbers in this queue, here of a single task. As a
+    // special case, a `first` of 0 means that `last` is a task id at the master.
     let (first, last) = (TaskId(if is_id { 0 } else { number }), TaskId(number));
     Ok(Dependency { first, last, kind })
 }

@@ -1,6 +1,8 @@
 //! Handles attempts that end without a result, by requeuing the task or, after too many losses,
-//! failing it. A *child* is a worker or foreman. A task is *leased ahead* if a child holds it while
-//! its predecessors are unfinished. A *speculative run* is a duplicate of a slow attempt.
+//! failing it.
+//!
+//! An attempt is lost if, for example, the child (worker or foreman) that holds it disconnects. If
+//! a child returns a task without starting it, the master takes the task back and counts no loss.
 
 use std::sync::Arc;
 
@@ -71,12 +73,14 @@ impl Attempts {
     ) -> Option<Outcome> {
         let (state, task) = (journal.state(), attempt.key.task);
         if self.leases.tasks.is_leased_ahead(attempt, child) {
+            // The task was still waiting at the child for its predecessors.
             self.take_back_successor(now, state, task);
         } else if self.leases.tasks.is_leased(attempt, child)
             && !self.take_back(now, state, child, task, loss)
         {
             return self.lose_attempt(now, journal, task, loss, out);
         } else if self.leases.sched.speculative_child_of(attempt.key) == Some(child) {
+            // Only the duplicate of a slow attempt was lost.
             self.leases.end_speculative_run(attempt.key);
         }
         None
@@ -118,9 +122,8 @@ impl Attempts {
         let (attempt_no, child) = leases.end_stage(state, task, stage)?;
         if loss == Loss::NotServed {
             leases.sched.exclude(child, key);
-            // The child could not serve the task. If the task runs in place (in the user's
-            // directory), a site that cannot see that directory never started the program, so the
-            // attempt does not count.
+            // A child refuses a task that runs in place (in the user's directory) if it cannot see
+            // that directory. The program never started, so count the attempt as returned.
             let was_refused =
                 attempt_no.epoch == state.epoch && super::job_ends::is_in_place(state, task);
             leases.tasks.or_default(task).returned += u32::from(was_refused);
@@ -189,7 +192,8 @@ impl Attempts {
         let (key, leases) = (state.key(task), &mut self.leases);
         let timer = &mut leases.recall_timer;
         if !timer.is_returned(child, key, loss, &leases.sched) {
-            // The task was not recalled, or the child is shutting down.
+            // The task was not recalled, or the child is shutting down. If the task has not
+            // started, take it back like a successor that was waiting for its predecessors.
             if loss == Loss::Returned && leases.sched.speculative_child_of(key).is_none() {
                 self.take_back_successor(now, state, task);
                 return true;

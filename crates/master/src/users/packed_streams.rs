@@ -109,7 +109,7 @@ impl UnsentStreams {
         }
     }
 
-    /// Records a saved pack. If saving failed, the streams stay in memory for now.
+    /// Records a saved pack. If saving failed (`saved` is `None`), the streams stay in memory.
     pub fn record_pack(
         &mut self,
         now: Time,
@@ -130,8 +130,8 @@ impl UnsentStreams {
         }
     }
 
-    /// Restores the streams of the outcomes that wait for a pack. If the pack is lost, successful
-    /// outcomes are delivered as failures with `OutputGone`.
+    /// Restores the streams of the outcomes that wait for a pack. If the pack is lost (`bytes` is
+    /// `None`), successful outcomes are delivered as failures with `OutputGone`.
     pub fn unpack(&mut self, watchers: &mut Watchers, digest: Digest, bytes: Option<&[u8]>) {
         self.loading.remove(&digest);
         let payload = bytes.and_then(|bytes| bytes.strip_prefix(&[PACK_FORMAT.0, PACK_FORMAT.1]));
@@ -191,8 +191,8 @@ impl DurableState {
         }
     }
 
-    /// Drops a task's reference to its pack, unless its outcome is undelivered or kept for an
-    /// idempotency key.
+    /// Drops a task's reference to its pack, unless the outcome may still be sent: it is
+    /// undelivered, or is kept for a repeated submit with the same idempotency key.
     pub(crate) fn release_pack(&mut self, task: TaskId) {
         if let Some(digest) = self.packed_streams.get(&task).copied()
             && !self.undelivered.contains_key(&task)

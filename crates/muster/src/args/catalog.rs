@@ -121,7 +121,7 @@ impl CatalogReadArgs {
     }
 }
 
-/// Neither `--catalog` nor `MUSTER_CATALOG` is set.
+/// Neither `--catalog` nor `MUSTER_CATALOG` is set, and `muster join` has saved no address.
 #[derive(Debug, thiserror::Error)]
 #[error("the catalog's address is unknown: pass --catalog ADDR:PORT, or set MUSTER_CATALOG")]
 pub struct NoCatalog;

@@ -30,7 +30,7 @@ pub(super) struct LinkedMasters {
 
 #[derive(Clone, Debug)]
 struct KnownMaster {
-    /// The master's id, its generation number, and a random number that identifies its process.
+    /// The master's id, its epoch (raised at each start), and its process's random number.
     identity: MasterProcess,
     /// When the foreman first connected to this process.
     first_connected_at: Time,
@@ -105,7 +105,8 @@ impl LinkedMasters {
                 None => sleep(POLL_INTERVAL).await,
             }
         };
-        // `Greater` means that the rival has replaced the connected master.
+        // The rival has replaced the connected master (`Greater`) if it has a higher epoch, or if
+        // it took over after the foreman first connected. `Equal` means the same process.
         match rival_process.rank(
             known.identity,
             self.clock.now().since(known.first_connected_at),

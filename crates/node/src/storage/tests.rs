@@ -1,4 +1,7 @@
 //! Tests for site storage that is backed by a directory.
+//!
+//! The site in these tests offers one directory, `data`. An import copies a file from there into
+//! the content store, and a write saves a task's output there.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -90,7 +93,7 @@ fn only_a_later_submission_by_the_same_person_replaces_a_file() {
         // A write takes effect if the file is new, or if the same person wrote it in an earlier
         // submission. For example, task 20 replaces the file of task 19, but task 21 does not
         // replace the file of task 20.
-        let is_replaced = model
+        let takes_effect = model
             .get(name)
             .is_none_or(|last_write| last_write.0 == actor && last_write.1 / 10 < task / 10);
         if actor == "rm" {
@@ -101,7 +104,7 @@ fn only_a_later_submission_by_the_same_person_replaces_a_file() {
             model.insert(name, (actor, task, "edited".to_owned()));
         } else {
             let result = site.write(name, actor, task, &text);
-            if is_replaced {
+            if takes_effect {
                 model.insert(name, (actor, task, text.clone()));
             }
             // A write succeeds exactly if the file ends up with the requested contents.
@@ -156,6 +159,7 @@ impl Site {
             file: FileRef { digest, bytes },
             master: MasterId(1),
             task: TaskId(task),
+            // The last task of the submission, for example 29 for the tasks 20 to 29.
             last_task: TaskId(task / 10 * 10 + 9),
             order: (Epoch(1), task),
         };

@@ -14,7 +14,7 @@ pub struct SlurmSize {
     pub mem_mib: Option<u64>,
     pub mem_per_cpu_mib: Option<u64>,
     pub mem_per_gpu_mib: Option<u64>,
-    /// The entries of `--gres`, for example `gpu:a100:2`.
+    /// The entries of `--gres` (generic resources), for example `gpu:a100:2`.
     pub gres: Vec<String>,
     pub gpus: Option<u32>,
     pub gpus_per_node: Option<u32>,

@@ -1,8 +1,9 @@
 //! Overlays, which merge the outputs of a predecessor (a task that this task depends on) into this
 //! task's input directory.
 //!
-//! A file has three names on the way. It is `OUTPUT/a.dat` in the predecessor's sandbox, arrives in
-//! the task's sandbox as `STAGING/a.dat`, and is then moved to `TARGET/a.dat`.
+//! An overlay names three directories: `output`, `staging` and `target`. The predecessor's file
+//! `<output>/a.dat` arrives in the task's sandbox as `<staging>/a.dat`, and is then moved to
+//! `<target>/a.dat`.
 
 use serde::{Deserialize, Serialize};
 

@@ -4,19 +4,19 @@
 use super::Template;
 use crate::allocation::AllocationMode;
 
-/// The person who submitted the task, if that person was invited.
+/// The person who submitted the task, unless that is the project's owner.
 pub const SUBMITTER: &str = "MUSTER_SUBMITTER";
 /// The seconds for which the sandbox is kept if the task fails.
 pub const KEEP_FAILED: &str = "MUSTER_KEEP_FAILED";
 /// The task's required features, separated by spaces.
 pub const FEATURES: &str = "MUSTER_FEATURES";
-/// The name of the allocation mode; unset for `fixed`.
+/// The mode that chooses the resources of the task's first attempt; unset for `fixed`.
 pub const ALLOCATION: &str = "MUSTER_ALLOCATION";
 /// `1` if speculative execution is enabled.
 pub const SPECULATION: &str = "MUSTER_SECOND_RUNS";
 /// The fraction of a shared GPU that the task may use, such as `0.25`.
 pub const GPU_SHARE: &str = "MUSTER_GPU_SHARE";
-/// The description of the task's batch job.
+/// The job description, if the task was submitted through Muster's `sbatch` emulation.
 pub const BATCH_JOB: &str = "MUSTER_BATCH_JOB";
 
 impl Template {

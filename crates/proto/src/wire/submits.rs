@@ -32,7 +32,7 @@ pub struct SubmitRecord {
     pub at_ms: u64,
     /// The opaque bytes that the client stored with the submit.
     pub note: Vec<u8>,
-    /// The submit's tasks, as ranges of consecutive ids. Only ranges that overlap the query are
+    /// The submit's tasks, as runs of consecutive ids. Only runs that overlap the query are
     /// listed, up to `limits::BATCH_MAX`.
     pub runs: Vec<RowRun>,
 }

@@ -19,7 +19,7 @@ use crate::disk;
 #[derive(Debug)]
 pub(super) struct SegmentWriter {
     file: File,
-    /// The position of the next frame.
+    /// The position of the next record.
     offset: u64,
     /// The offset up to which preallocation has been attempted.
     preallocated_end: u64,
@@ -75,8 +75,8 @@ impl SegmentWriter {
         })
     }
 
-    /// Returns whether `additional_bytes` bytes fit after `pending` buffered bytes. An empty segment accepts
-    /// any length.
+    /// Returns whether `additional_bytes` fit after `pending` buffered bytes. An empty segment
+    /// accepts any length.
     pub(super) fn has_capacity(&self, pending: u64, additional_bytes: u64) -> bool {
         let end = self.offset + pending;
         end == FILE_HEADER_BYTES as u64 || end + additional_bytes <= self.segment_bytes
@@ -194,5 +194,5 @@ fn write_temporary(path: &Path, bytes: &[u8]) -> io::Result<File> {
 /// How much space is preallocated at a time: enough for a thousand small commits, but not too much
 /// for a small tmpfs.
 const PREALLOCATION_BYTES: u64 = 4 << 20;
-/// The buffer size for rewriting the last batch.
+/// The buffer size for rewriting the records of the last commit.
 const PIECE_BYTES: usize = 1 << 20;

@@ -1,10 +1,11 @@
-//! Classifies a pair of braces in a command as a placeholder, as another language's syntax, or as
-//! ambiguous.
+//! Classifies a pair of braces in a command as a placeholder, as plain text, or as doubtful.
 //!
-//! Placeholders follow GNU parallel, including the extra forms that its `--plus` option enables.
-//! For example, `{2}` alone is a task's second argument, but in `[0-9]{2}` it is a regex
-//! repetition. A placeholder can also name a column of the argument table. `sources.width()` is the
-//! number of arguments per task.
+//! Shells, awk and regexes use braces too. For example, `{2}` alone is a placeholder for a task's
+//! second argument, but in `[0-9]{2}` it is probably a regex repetition.
+//!
+//! The arguments form a table, `sources`, with one row per task. A placeholder selects a column by
+//! position or by name. The syntax follows GNU parallel, including the extra forms that its
+//! `--plus` option enables.
 
 use std::sync::Arc;
 

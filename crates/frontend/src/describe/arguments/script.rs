@@ -382,7 +382,7 @@ impl Parser<'_> {
         } else {
             Context::Double
         };
-        // The current line, or `None` once a substitution shows that it is not the delimiter.
+        // The current line, or `None` if a substitution or placeholder rules out the delimiter.
         let mut line = Some(String::new());
         while let Some(token) = self.tokens.get(self.position) {
             let depth = self.construct_stack.len();

@@ -1,4 +1,7 @@
 //! Runs a master's process as the standby, until the catalog makes it the primary.
+//!
+//! The `Follower` keeps a local copy of the primary's state, and passes the primary's heartbeats to
+//! the `Standby` state machine, which decides when to ask the catalog for promotion.
 
 use std::sync::Arc;
 

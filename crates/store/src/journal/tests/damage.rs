@@ -1,5 +1,8 @@
 //! Tests that corrupt a journal on disk. Damage that a crash can cause (a torn tail) is truncated
 //! and reported. Any other damage makes opening fail, and leaves the files unchanged.
+//!
+//! Each record is stored as a frame (a header and the payload) in a segment file. One commit writes
+//! a batch of frames, so a crash can tear only the last batch.
 
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -192,6 +195,7 @@ fn truncated_bytes_do_not_reappear_behind_later_records() {
         .write(true)
         .open(last_segment(dir.path()))
         .unwrap();
+    // Zero the first record. The other two stay intact, but are truncated with it.
     file.write_all_at(
         &vec![0; FRAME_HEADER_BYTES + lost.len()],
         FILE_HEADER_BYTES as u64,
@@ -202,6 +206,7 @@ fn truncated_bytes_do_not_reappear_behind_later_records() {
         recovery.records == 0 && recovery.torn.is_some(),
         "{recovery:?}"
     );
+    // The new record ends exactly where the old second record began.
     let next = "x".repeat(lost.len());
     journal.append(next.as_bytes());
     journal.commit().unwrap();
@@ -215,8 +220,9 @@ fn forged_frame_in_payload_is_ignored() {
     let dir = tempfile::tempdir().unwrap();
     drop(journal_with_records(dir.path(), &["first"]));
     let salt = open(dir.path()).0.header.salt;
-    // Build a payload that looks like a later record's frame. An outsider does not know the
-    // journal's checksum salt, so the frame uses a wrong salt.
+    // Give record 2 a payload that looks like the frame of record 3 and claims that record 2 is
+    // durable. If recovery believed this, it would treat a torn record 2 as corruption. An outsider
+    // does not know the journal's checksum salt, so the frame uses a wrong salt.
     let mut forged = Vec::new();
     encode_frame(
         &mut forged,
