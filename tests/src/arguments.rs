@@ -32,9 +32,11 @@ fn arguments(seed: u64) -> Vec<Vec<u8>> {
         "$(touch run)",
         " ",
         "\n",
+        // Muster itself uses these characters, for the slot number and for an escaped byte.
         "\u{ee00}\u{ef41}",
     ];
     arguments.extend(edge_cases.map(|argument| argument.as_bytes().to_vec()));
+    // Not valid UTF-8.
     arguments.push(b"caf\xe9".to_vec());
     arguments
 }
@@ -42,11 +44,13 @@ fn arguments(seed: u64) -> Vec<Vec<u8>> {
 #[test]
 fn random_bytes_pass_through_a_shell_unchanged() {
     let fixture = Fixture::new();
-    let arguments = arguments(24);
+    let seed = 24;
+    let arguments = arguments(seed);
     let mut list = arguments.join(&0);
     list.push(0);
     fs::write(fixture.work().join("list"), &list).expect("a file");
     for placeholder in ["{}", "\"{}\"", "'{}'"] {
+        // Run one task per NUL-terminated argument in `list`, and keep the outputs in order.
         let text = "$MUSTER run -q -k -0 -a list sh -c \"$SCRIPT\" > out";
         let mut command = script(&fixture, text);
         command.env("SCRIPT", format!("printf '%s\\0' {placeholder}"));

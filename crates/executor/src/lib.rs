@@ -10,10 +10,12 @@
 //! one task after another. One execution of a task is called a *run* in this crate.
 //!
 //! The supervisor is a subreaper, so all of a task's processes stay its descendants, even a daemon
-//! in its own session. The supervisor kills the task's processes when the task ends or the fork
-//! server dies. The fork server kills the task's processes when the worker or the supervisor dies.
-//! If the supervisor and the fork server are killed at once, the kernel kills the task's process
-//! groups (`orphan_guard`). No PID namespace is used.
+//! in its own session. No PID namespace is used. A task's processes are killed:
+//!
+//! - by the supervisor, when the task ends or the fork server dies;
+//! - by the fork server, when the worker or the supervisor dies;
+//! - by the kernel, when the supervisor and the fork server die at once. The kernel kills the
+//!   task's process groups (see `orphan_guard`).
 //!
 //! The worker exchanges [`ToSupervisor`] and [`FromSupervisor`] messages with each supervisor over
 //! a stream socket. A supervisor trusts these messages, but not the files that a task leaves in its

@@ -1,12 +1,13 @@
 //! Software that is shipped with tasks: packed conda or venv environments, and Apptainer images.
 //!
-//! A packed environment is unpacked once per worker, into a directory next to the slots, and is
-//! activated for each task. An image is used without unpacking.
+//! A packed environment is unpacked once per worker, and is activated for each task. An image is
+//! used without unpacking. The worker's slots, each a process that runs one task at a time, share
+//! the unpacked environments and coordinate through these files:
 //!
 //! ```text
 //! software/DIGEST/          the environment
-//!          DIGEST.lock      locked shared by the slots that use it, exclusively to remove it
-//!          DIGEST.unpack    locked exclusively by the slot that unpacks it
+//!          DIGEST.lock      locked shared to use the environment, and exclusively to remove it
+//!          DIGEST.unpack    locked exclusively to unpack the environment
 //!          DIGEST.log       standard error of `conda-unpack`
 //!          DIGEST.complete  exists while the environment is usable
 //! ```
@@ -344,8 +345,8 @@ export PATH; exec "$@""#;
 /// `hsqs`) that holds a conda environment instead of an image.
 ///
 /// The container gets `TMPDIR`, the driver for the task's GPUs, and the whole sandbox, including
-/// inputs such as `../ref`. The working directory may be nested in directories named `here`, so the
-/// script strips those to find the sandbox root, `$top`.
+/// inputs such as `../ref`. To make room for such inputs, the working directory may be nested, as
+/// in `SANDBOX/here/here`. The script strips each `here` to find the sandbox root, `$top`.
 const RUN_IN_IMAGE_SCRIPT: &str = r#"hint=
 if [ "$(head -c 4 "$0" | tr -d '\0')" = hsqs ]; then
   hint="; a squashfs of conda-pack is no image: pack the environment as tar.gz"
@@ -363,7 +364,7 @@ while [ "${top##*/}" = here ]; do top=${top%/*}; done
 exec "$run" exec $driver --bind "$top" --pwd "$PWD" "$0" "$@""#;
 const SIF_MAGIC: &[u8] = b"SIF_MAGIC";
 const SQUASHFS_MAGIC: &[u8] = b"hsqs";
-/// The maximum number of unused environments to keep.
+/// The number of environments to keep. Older environments are removed unless they are in use.
 const KEPT_MAX: usize = 4;
 /// Extensions of the files beside an unpacked environment.
 const USE_LOCK: &str = "lock";

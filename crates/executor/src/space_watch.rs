@@ -68,13 +68,14 @@ impl SpaceWatch {
         self.free_bytes_max = self.free_bytes_max.max(free);
         self.has_shrunk |= space.is_short() || free < self.free_bytes_max / 2;
         // Measure again when the fastest possible writer could have filled the disk.
-        self.next_check = now + Span(free / WRITTEN_BYTES_PER_US).clamp(INTERVAL_MIN, INTERVAL_MAX);
+        self.next_check =
+            now + Span(free / WRITE_BYTES_PER_US_MAX).clamp(INTERVAL_MIN, INTERVAL_MAX);
         has_recovered
     }
 }
 
 /// An upper bound on how fast a host's tasks write: 4 GB/s.
-const WRITTEN_BYTES_PER_US: u64 = 4_000;
+const WRITE_BYTES_PER_US_MAX: u64 = 4_000;
 const INTERVAL_MIN: Span = Span::millis(1);
 const INTERVAL_MAX: Span = Span::secs(5);
 

@@ -11,7 +11,8 @@ use muster_transport::runtime::housekeeping;
 use muster_transport::runtime::stalls::Disk;
 
 struct HostNotes {
-    /// Names whose registration failed because the catalog has no quorum.
+    /// The names, such as project names, whose registration failed because the catalog has no
+    /// quorum.
     without_quorum: BTreeSet<String>,
     find_tunnel_notes: Option<fn() -> Vec<NoteKind>>,
     tunnel_notes: Vec<NoteKind>,

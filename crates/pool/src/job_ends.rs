@@ -1,5 +1,5 @@
-//! Determines why the batch system ended a job, for example because of a time limit. A master needs
-//! the cause to fail a task that can never finish in a job, and to say why.
+//! Determines why the batch system ended a job, for example because of a time limit. Knowing the
+//! cause, a master can give up on a task that exceeds every job's limits, and tell the user why.
 //!
 //! When a job loses its workers, the pool opens an *inquiry*: it repeatedly looks for the cause in
 //! the job list, the job's output and the batch system's accounting. The pool does no IO, so its
@@ -50,7 +50,8 @@ pub struct JobToInvestigate {
 }
 
 impl Pool {
-    /// Returns the jobs that are due to be investigated. Pass each finding to [`Pool::record_end_finding`].
+    /// Returns the jobs that are due to be investigated. Pass each finding to
+    /// [`Pool::record_end_finding`].
     pub fn jobs_to_investigate(&self, now: WallMs) -> Vec<JobToInvestigate> {
         let due = (self.ends.inquiries.iter()).filter(|(_, inquiry)| inquiry.next_check_ms <= now);
         due.map(|(number, inquiry)| JobToInvestigate {
@@ -87,7 +88,8 @@ impl Pool {
             self.ends.causes.insert(number, (cause, now));
             self.store_end_cause(number, cause);
         } else if inquiry.checks_since_stop >= CHECKS_SINCE_STOP_MAX {
-            // Do not infer a time limit if a user cancelled the job or it was requeued.
+            // Do not infer a time limit if a user cancelled the job or it was requeued. A job that
+            // has stopped but is still in `jobs` was requeued.
             let is_explained =
                 job.reason.starts_with("cancelled") || self.jobs.contains_key(&number);
             // Idle timeouts also produce equal lifetimes, so ignore idle workers.
@@ -114,17 +116,17 @@ impl Pool {
     }
 
     /// Opens an inquiry about a job that lost its workers, or ended before any worker connected.
-    pub(crate) fn open_inquiry(&mut self, definition: &Definition, number: u64, end: LostJob<'_>) {
+    pub(crate) fn open_inquiry(&mut self, definition: &Definition, number: u64, lost: LostJob<'_>) {
         let LostJob {
             job,
             at_ms,
-            life_ms: lifetime_ms,
-        } = end;
+            life_ms,
+        } = lost;
         if job.cancelled_ms.is_none() && !definition.system.has_whole_hosts() {
             let inquiry = Inquiry {
                 job: job.clone(),
                 opened_ms: at_ms,
-                life_ms: lifetime_ms,
+                life_ms,
                 next_check_ms: 0,
                 checks_since_stop: 0,
             };
@@ -157,8 +159,8 @@ impl Pool {
     }
 
     fn has_stopped(&self, number: u64) -> bool {
-        // A job that is still listed counts as stopped only if it is back in the queue. Some
-        // systems' listings do not say whether a job is running.
+        // Some batch systems do not say whether a listed job is running. A job therefore counts as
+        // stopped only if it has left the list or is waiting in the queue again.
         let is_requeued = |job: &Job| job.state == JobState::Waiting;
         self.jobs.get(&number).is_none_or(is_requeued)
     }
@@ -238,8 +240,8 @@ impl JobEnds {
 }
 
 impl Definition {
-    /// Returns whether the pool can raise its jobs' time or memory limits for a task, or `None` if
-    /// it can raise neither.
+    /// Returns which of its jobs' limits, time or memory, the pool can raise for a task. Returns
+    /// `None` if it can raise neither, or is not running.
     pub fn growable(&self) -> Option<GrowablePool> {
         // A custom submit command can request memory only if it contains `{memory}`.
         let can_request_memory = !matches!(&self.system, BatchSystem::Command { submit, .. } if !submit.contains("{memory}"));
@@ -275,5 +277,6 @@ const CAUSE_TTL_MS: u64 = 5 * 60_000;
 const MASTER_ROUND_TRIP_MS: u64 = 4_000;
 /// Two lifetimes count as equal if they differ by at most this much plus 2%.
 const LIFETIME_TOLERANCE_MS: u64 = 3_000;
-/// Shorter lifetimes are ignored, because nearly all fall within `LIFETIME_TOLERANCE_MS` of each other.
+/// The shortest lifetime from which a time limit is inferred. Almost any two shorter lifetimes
+/// would count as equal.
 const LIFETIME_MIN_MS: u64 = 4_000;

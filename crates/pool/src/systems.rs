@@ -122,7 +122,7 @@ impl JobSubmission<'_> {
 }
 
 impl BatchSystem {
-    /// The systems that need no settings, in the order in which `muster up` tries to detect them.
+    /// The variants that carry no settings, in the order in which `muster up` tries to detect them.
     /// Grid Engine must come before PBS: both have a `qsub` command, so Grid Engine would otherwise
     /// be mistaken for PBS.
     pub const WITHOUT_SETTINGS: [BatchSystem; 5] = [
@@ -141,7 +141,7 @@ impl BatchSystem {
     }
 }
 
-/// Dispatches from the stored enum to the batch system's `Handler`.
+/// Lets callers use the methods of `Handler` directly on a `BatchSystem`.
 impl std::ops::Deref for BatchSystem {
     type Target = dyn Handler;
 

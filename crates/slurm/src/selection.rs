@@ -12,7 +12,8 @@ use crate::listing::{JobWithState, State, list_from, list_unfinished};
 use crate::records;
 use crate::values::parse_array;
 
-/// A job ID such as `12`, `12_3`, `12_[1-4]` or `12.batch`. An array's number selects all its jobs.
+/// A job ID: `12` (a job, or all elements of an array), `12_3` or `12_[1-4]` (array elements by
+/// index), or `12.batch` (a step).
 #[derive(Clone, Debug)]
 pub struct JobSelector {
     pub number: u64,

@@ -1,9 +1,10 @@
 //! The durable state of reserves. A *reserve* is a set of waiting tasks that the site may start
 //! while their master is unreachable.
 //!
-//! Only the master can create a new attempt. So if a worker is lost while the master is
-//! unreachable, the site starts the same attempt again. Each such start is a *run*. This file also
-//! stores the lost and interrupted runs until the master has been told of them.
+//! If a worker is lost during that time, the site cannot give the task a new attempt number,
+//! because only the master issues those numbers. The site starts the same attempt again instead,
+//! so one attempt can have several *runs*. Lost and interrupted runs are also stored here, until
+//! the master has been told of them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,7 +23,8 @@ use crate::SpoolEvent;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ReserveEvent {
-    /// The master allows a reserve, and was last connected at this Unix time in milliseconds.
+    /// Records when the master was last connected, in Unix milliseconds. Creates an empty reserve
+    /// if there is none.
     Contact(u64),
     /// The whole reserve has been withdrawn, or has expired.
     Dropped,
@@ -55,8 +57,8 @@ pub struct SavedRun {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct StoredReserves {
     pub by_master: BTreeMap<MasterId, StoredReserve>,
-    /// Why each lost run ended. Kept after the reserve is dropped, because the master still needs
-    /// it.
+    /// Why each lost run ended. Kept after the reserve is dropped, because the losses must still be
+    /// reported to the master.
     pub losses: BTreeMap<AttemptId, Vec<Loss>>,
     /// The latest checkpoint of each attempt. Like `losses`, it outlives the reserve.
     pub saved: BTreeMap<AttemptId, SavedRun>,

@@ -17,7 +17,7 @@ pub enum StreamContents {
     Memory(Vec<u8>),
     /// A long stream, in this file.
     File(PathBuf),
-    /// A long stream, in this process's anonymous spool file.
+    /// A long stream, in the spool: an anonymous temporary file that many streams share.
     Spooled(SpooledStream),
 }
 

@@ -19,9 +19,9 @@ use crate::DurableState;
 pub struct LeasedAhead {
     /// The successor that is leased ahead.
     pub task: TaskId,
-    /// The number under which the site runs the successor.
+    /// The number of the successor's attempt.
     pub attempt_no: AttemptNo,
-    /// The open predecessors.
+    /// The predecessors that are still open, and that the successor therefore awaits at the site.
     pub awaited: Vec<TaskId>,
 }
 
@@ -30,7 +30,7 @@ impl DurableState {
     /// that was leased ahead, this cannot be decided while a predecessor is open, so the answer is
     /// `true` until then.
     ///
-    /// The check also fails if a foreman or worker left the `basis` out of its report.
+    /// The checksums also differ if a foreman or worker left the `basis` out of its report.
     pub(crate) fn accepts_basis(&self, task: TaskId, attempt_no: AttemptNo, basis: Basis) -> bool {
         let Some(open_task) = self.open.get(&task) else {
             return true;
@@ -61,7 +61,10 @@ impl DurableState {
         lease.map_or(&[], |lease| &lease.awaited)
     }
 
+    /// Applies a `LeasedAhead` record: stores the lease in the task, replacing any earlier lease,
+    /// and lists the task as a successor of each awaited predecessor.
     pub(crate) fn lease_ahead(&mut self, leased: &LeasedAhead) {
+        // The task changes, so drop the cached index of its dependencies.
         self.fan_ins.forget(leased.task);
         let Some(open_task) = self.open.get_mut(&leased.task) else {
             return;

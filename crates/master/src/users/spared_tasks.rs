@@ -1,7 +1,8 @@
-//! Keeps `--max-fails` from discarding work that has already succeeded.
+//! Keeps `--max-fails`, which cancels a command's remaining tasks after too many failures, from
+//! discarding work that has already succeeded.
 //!
-//! Suppose that a site runs 50 tasks while its master sleeps, and the last three fail. When the
-//! master wakes up, it records the failures first, because they have no files to download.
+//! Suppose that a site runs 50 tasks while its master is away, and the last three fail. When the
+//! master returns, it records the failures first, because they have no files to download.
 //! Cancelling all other tasks at that moment would lose 47 results, and also the results of the
 //! sites that reconnect a second later. A cancellation therefore *spares* a task for now if its
 //! successful result is being downloaded, or if sites are still reconnecting.
@@ -26,8 +27,8 @@ pub(crate) struct SparedTasks {
 }
 
 impl SparedTasks {
-    /// Returns whether tasks are spared for reconnecting sites. The master leases nothing meanwhile,
-    /// because these tasks are still in its queue.
+    /// Returns whether the master is waiting for sites to reconnect. It leases nothing meanwhile,
+    /// because the spared tasks are still in its queue and must not start.
     pub fn awaits_sites(&self) -> bool {
         self.wait_end.is_some()
     }

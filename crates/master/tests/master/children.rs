@@ -49,6 +49,7 @@ fn a_child_that_reconnects_within_its_grace_keeps_its_leases() {
     let worker = harness.connect(&identity);
     harness.offer(worker, 1);
     harness.list_held(worker, &[attempt]);
+    // The lease must survive well beyond the end of the worker's grace period.
     harness.advance(FOREMAN_GRACE);
     assert_eq!(cancelled(&harness.take_frames(worker)), []);
     harness.succeed(worker, attempt);
@@ -61,17 +62,21 @@ fn beyond_the_grace_the_task_is_leased_elsewhere() {
     for (role, grace) in [(Role::Worker, WORKER_GRACE), (Role::Foreman, FOREMAN_GRACE)] {
         let mut harness = Harness::new();
         harness.submit_tasks(template(0), 1);
-        let first = harness.connect(&peer(role, "first"));
-        harness.offer(first, 1);
-        harness.list_held(first, &[]);
-        let old_attempt = harness.take_assigned(first)[0];
-        harness.disconnect(first);
-        let second = harness.add_worker("second", 1);
+        let original = harness.connect(&peer(role, "first"));
+        harness.offer(original, 1);
+        harness.list_held(original, &[]);
+        let old_attempt = harness.take_assigned(original)[0];
+        harness.disconnect(original);
+        let replacement = harness.add_worker("second", 1);
         harness.advance(Span(grace.0 - 1));
-        assert_eq!(harness.take_assigned(second), [], "{role} keeps its lease");
+        assert_eq!(
+            harness.take_assigned(replacement),
+            [],
+            "{role} keeps its lease"
+        );
         harness.advance(Span(1));
         assert_eq!(
-            harness.take_assigned(second),
+            harness.take_assigned(replacement),
             [(TaskId(1), attempt_no(1, 2))],
             "{role}"
         );
@@ -184,6 +189,7 @@ fn template_is_sent_once_per_link() {
 #[test]
 fn links_of_a_wrong_role_are_closed() {
     let mut harness = Harness::new();
+    // A master has no parent.
     harness.input(Input::LinkUp {
         link: LinkId(90),
         peer: peer(Role::Master, "m2"),
@@ -198,6 +204,7 @@ fn links_of_a_wrong_role_are_closed() {
         templates: Vec::new(),
         tasks: Vec::new(),
     };
+    // A worker must not assign tasks to its master.
     harness.receive(worker, assign);
     assert_eq!(
         harness.closed,
@@ -211,6 +218,7 @@ fn links_of_a_wrong_role_are_closed() {
 #[test]
 fn child_without_access_to_a_directory_gets_no_more_tasks_for_it() {
     let mut harness = Harness::new();
+    // These tasks run in the user's own directory instead of a sandbox.
     let in_place = Template {
         in_place: Some(InPlace {
             directory: "/data/me".to_owned(),
@@ -249,6 +257,7 @@ fn faulty_host_backs_off_without_using_task_retries() {
     let mut harness = Harness::new();
     harness.submit_tasks(template(0), 1);
     let faulty = harness.add_worker("w1", 1);
+    // The worker's pause doubles after each fault, from 1 s up to 300 s.
     let mut interval = Span::secs(1);
     for _ in 0..2 * LOSSES_PER_TASK_MAX {
         let attempt = harness.take_assigned(faulty)[0];
@@ -278,6 +287,7 @@ fn a_disconnected_site_is_not_asked_to_make_room_for_a_wide_task() {
     let mut wide = template(0);
     wide.resources = muster_proto::Resources::cores(2);
 
+    // This task needs both of the site's cores, but no lease may be taken back to free them.
     harness.submit_tasks(wide, 1);
 
     assert_eq!(harness.counts().leased, leased);

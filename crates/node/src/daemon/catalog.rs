@@ -30,7 +30,8 @@ pub struct CatalogOptions {
     /// The options common to all daemons.
     pub common: DaemonOptions,
     pub site: String,
-    /// Defaults to the previous name, or a name derived from the host name.
+    /// The replica's name. Defaults to its name at the previous start, or else to a name derived
+    /// from the host name.
     pub name: Option<String>,
     /// Replicas of the catalog to join. If empty, a replica without data creates a new catalog.
     pub join: Vec<String>,
@@ -49,7 +50,7 @@ pub struct CatalogOptions {
 /// Every role may connect to the catalog.
 const ROLES: [Role; 7] = Role::ALL;
 
-/// Runs a replica until it is told to stop, or halts.
+/// Runs a replica until it is told to stop, or until it halts by itself (see `HaltReason`).
 ///
 /// # Errors
 /// See [`DaemonError`]. Returns normally if the replica was removed from the catalog.
@@ -168,9 +169,9 @@ fn report_halt(halt: HaltReason) -> Result<(), DaemonError> {
     }
 }
 
-/// Returns the addresses of the catalog that this replica should join. The list is empty if the
-/// replica creates a new catalog or is already a member. `is_new` means that the journal is empty,
-/// and `port` is this replica's listening port.
+/// Returns the addresses of the catalog that this replica should join, or an empty list if it
+/// should not ask to join any. `is_new` means that the journal is empty, and `port` is this
+/// replica's listening port.
 async fn find_catalog_to_join(
     options: &CatalogOptions,
     is_new: bool,

@@ -23,7 +23,7 @@ use crate::wire::pools::PoolSummary;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {}
 
-/// The status of a master or foreman.
+/// The status of a master, foreman or worker.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StatusReply {
     /// A master's epoch, a counter that grows with each restart; 0 at a foreman.
@@ -55,9 +55,9 @@ pub struct StatusReply {
     pub certificates_left: Option<Span>,
     /// The number of workers, at any depth, that use each mechanism to protect keys from tasks.
     pub protection: ThinVec<(Protection, u32)>,
-    /// The texts of the notes about problems that may block tasks for ever, whether or not they
-    /// concern pools. The codec fills this in for wire version 9 clients, which cannot pick these
-    /// notes out of `notes`.
+    /// A copy of the texts in `notes` that describe obstacles: problems that may block tasks for
+    /// ever. Despite the name, they need not concern pools. The codec fills this in for clients of
+    /// wire version 9, which cannot recognise obstacles by themselves.
     pub pool_notes: ThinVec<String>,
     /// The standby, if this master has had one since it started. Filled in by the driver.
     pub standby: Option<Box<StandbyStatus>>,
@@ -223,7 +223,9 @@ impl StatusReply {
     }
 }
 
-/// The number of tasks in each state. `submitted = waiting + leased + accounted`; `accounted = delivered + undelivered`.
+/// The number of tasks in each state.
+///
+/// `submitted = waiting + leased + accounted`, and `accounted = delivered + undelivered`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskCounts {
     /// Tasks accepted since the journal began.
@@ -232,7 +234,7 @@ pub struct TaskCounts {
     pub waiting: u64,
     /// Tasks with a leased attempt.
     pub leased: u64,
-    /// Tasks with an outcome.
+    /// Tasks that are accounted for: they have ended and have an outcome.
     pub accounted: u64,
     /// Outcomes that the user has collected.
     pub delivered: u64,
@@ -306,7 +308,7 @@ impl StandbyStatus {
 pub struct LinkStatus {
     /// The process at the other end of the link.
     pub peer: Peer,
-    /// Whether the peer is a child.
+    /// Whether the peer is a child: a worker or foreman directly below this process.
     pub is_below: bool,
     /// The number of single-core tasks that the peer can run concurrently.
     pub slots: u32,
@@ -337,7 +339,7 @@ pub struct CacheStatus {
     pub bytes: u64,
     /// The bytes that the cache may hold beyond the files that are currently needed.
     pub bytes_max: u64,
-    /// The number of lookups: how often a task needed a file.
+    /// The number of lookups: how often a task wanted a file.
     pub wanted: u64,
     /// The lookups that found the file in the cache.
     pub hits: u64,
@@ -351,7 +353,7 @@ pub struct CacheStatus {
     pub evicted: u64,
     /// The total size of the evicted files.
     pub evicted_bytes: u64,
-    /// The number of files that were found to be missing or corrupt.
+    /// The number of cached files that had spoiled: they were missing or corrupt.
     pub spoiled: u64,
     /// The [`BUSIEST_MAX`](crate::limits::BUSIEST_MAX) cached or downloading files with the highest
     /// `wanted_bytes`, in descending order.
@@ -383,7 +385,7 @@ impl FileStatistics {
 pub struct SiteStatus {
     /// The foreman's identity.
     pub peer: Peer,
-    /// The number of connected children.
+    /// The number of children: the workers and foremen connected directly below this foreman.
     pub below: u64,
     /// The number of single-core tasks that the children can run concurrently.
     pub slots: u64,

@@ -1,6 +1,8 @@
 //! Tests how `RunResult` is encoded. It has three lists: returned files, files that were dropped
 //! with the sandbox, and `ulimit` values that were lower on the worker than for the user. On the
 //! wire, they form a single list of `OutputEntry` values, as in earlier releases.
+//!
+//! `Draw` generates random values from a seed.
 
 use muster_proto::legacy::outputs::{EntryKind, ListLayout, OutputEntry, join, split};
 use muster_proto::outcome::{
@@ -41,6 +43,7 @@ proptest! {
         let (mut files, mut dropped) = (ran.outputs.iter(), ran.dropped_files.iter());
         let mut limits = ran.lower_limits.iter();
         for entry in &entries {
+            // The entry of a limit stores its value in the field for the file's size.
             let (name, bytes) = (entry.name.clone(), entry.file.bytes);
             if entry.kind == EntryKind::LowerLimit {
                 prop_assert_eq!(limits.next().map(|limit| limit.value), Some(bytes));

@@ -14,6 +14,7 @@ impl Scheduler {
     /// Parks a class that has found no slot, unless a child could run it once resources become
     /// free.
     pub(super) fn park_if_unfit(&mut self, class: u32) {
+        // Avoid a search if the child that fitted at the last check still exists and still fits.
         let cached_child = self.classes.get(class).fitting_child;
         let cached_child = cached_child.filter(|child| self.children.resolve(*child).is_some());
         if cached_child.is_some_and(|child| self.fits(class, self.children.get(child.number))) {

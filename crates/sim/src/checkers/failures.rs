@@ -23,11 +23,12 @@ pub struct FailureChecker {
     cancelled: BTreeSet<TaskKey>,
     /// The number of processes that were killed.
     kills: u32,
-    /// The sites whose rules have ever restricted people or projects.
+    /// The sites whose rules have ever limited which people or projects may use them.
     restricted_sites: BTreeSet<String>,
     /// The sites at which a disk has been full.
     full_sites: BTreeSet<String>,
-    /// The leased tasks that have not been reported yet, by parent and child.
+    /// The leased tasks that have not been reported yet, by the sender (parent) and the receiver
+    /// (child) of the lease.
     leased: BTreeMap<(ActorId, ActorId), BTreeSet<TaskKey>>,
     /// For each task, how many times the link to its worker or foreman was lost.
     ///
@@ -53,8 +54,8 @@ impl FailureChecker {
         match failure {
             WriteFailure::NotAllowed => self.restricted_sites.contains(&place.site),
             WriteFailure::CacheFull => self.full_sites.contains(&place.site),
-            // The site refused because another task has written to `place`. That task must have the
-            // same destination, which happens when a user resubmits an unfinished task.
+            // The site claims that another task has written to `place`. Check that the other task
+            // really has this destination, as it does if a user resubmits an unfinished task.
             WriteFailure::WrittenBy(task) if task != key.task => {
                 let other = facts.book.get(TaskKey { task, ..key });
                 // An unknown writer is acceptable if the master was restored from a backup. The
@@ -155,7 +156,7 @@ impl FailureChecker {
             entry.failures.len() == usize::from(entry.description.template.policy.retries);
         let is_justified = match failure {
             Failure::Cancelled => self.is_cancelled(key),
-            // The task needs at least `KILLS_MIN` attempts, and as many faults to explain them.
+            // Justified after at least `KILLS_MIN` attempts, and as many kills or lost links.
             Failure::LostTooOften => {
                 outcome
                     .attempts
@@ -202,6 +203,7 @@ impl FailureChecker {
             Failure::Exhausted { limit, .. } => {
                 retries_exhausted && *limit >= min_memory_before_failure(facts.actors, entry)
             }
+            // This exit status requests a restart, so it must never be the final outcome.
             Failure::Exit(EXIT_CODE_RESTART) => false,
             Failure::Exit(_) | Failure::Signal(_) | Failure::TimeLimit => retries_exhausted,
             _ => false,
@@ -221,7 +223,7 @@ impl FailureChecker {
 
 /// Returns whether the outcome of `other` prevents one of a task's dependencies from being met.
 fn is_dependency_unmet(book: &TaskBook, key: TaskKey, entry: &BookedTask, other: TaskId) -> bool {
-    let Some((other, has_succeeded)) = book
+    let Some((other_uid, has_succeeded)) = book
         .get(TaskKey { task: other, ..key })
         .and_then(|task| Some((task.uid(), task.is_done()?)))
     else {
@@ -241,7 +243,7 @@ fn is_dependency_unmet(book: &TaskBook, key: TaskKey, entry: &BookedTask, other:
             });
             // Compare by `uid`, which a task shares with its retries. The dependency is unmet if it
             // needs a failure and the other task succeeded, or the reverse.
-            tasks.any(|task| task.uid() == other)
+            tasks.any(|task| task.uid() == other_uid)
                 && dependency.kind != DependencyKind::Ended
                 && has_succeeded == (dependency.kind == DependencyKind::Failed)
         })
@@ -305,5 +307,5 @@ fn min_memory_before_failure(actors: &ActorsByRole, entry: &BookedTask) -> u64 {
 
 /// The number of worker deaths after which a master blames the task for them.
 const KILLS_MIN: u32 = 4;
-/// The number of restart requests (exit status 85) without progress after which a task fails.
+/// The number of restart requests (exit status 85) without a checkpoint after which a task fails.
 const EMPTY_RESTARTS_MIN: usize = 6;

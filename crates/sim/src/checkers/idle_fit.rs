@@ -1,5 +1,5 @@
-//! Checks that no task waits longer than the documented bound while a suitable slot is free
-//! (guarantee S1).
+//! Checks that no task waits longer than a bound (`IDLE_FIT_MAX`) while it would fit on an idle
+//! slot. This is guarantee S1 in `docs/reference/guarantees.md`.
 //!
 //! The check applies only while no fault is injected. It skips tasks that may need more than a free
 //! slot: tasks with predecessors, concurrency or rate limits, GPUs, custom resources, automatically
@@ -7,7 +7,7 @@
 //!
 //! If a worker has run long tasks, the scheduler may rate the worker as slow and deliberately leave
 //! it idle. The bound for each worker is therefore extended by twice the duration of the worker's
-//! second longest attempt.
+//! second longest run.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,7 +46,7 @@ impl IdleFitChecker {
                 result,
             } => {
                 let longest = self.longest_runs.entry(*actor).or_default();
-                // A longer run replaces the shorter of the two.
+                // Keep the longest two among this run and the two stored runs.
                 longest[0] = longest[0].max(result.measured.wall);
                 longest.sort_unstable();
                 let is_task_failure =
@@ -63,7 +63,8 @@ impl IdleFitChecker {
         self.waiting_since.remove(&key);
     }
 
-    /// Looks for a task and a slot that have both waited too long since `fault_free_since`.
+    /// Reports each task that has waited too long while a suitable slot was idle. Waiting before
+    /// `fault_free_since` does not count.
     pub fn check(
         &mut self,
         now: Time,
@@ -78,8 +79,8 @@ impl IdleFitChecker {
             .flat_map(|(_, master_id)| facts.book.tasks_of(*master_id));
         let waiting = tasks.filter(|(key, task)| task.outcome.is_none() && !running.contains(key));
         let waiting = Vec::from_iter(waiting);
-        // While a larger task waits, a worker may hold back free cores for it, so only completely
-        // idle workers count as free.
+        // While a task waits for more than a single core, a worker may hold back free cores for it,
+        // so only completely idle workers count as free.
         let is_large =
             |task: &BookedTask| task.description.template.resources != Resources::cores(1);
         let may_hold_back_cores = waiting.iter().any(|(_, task)| is_large(task));

@@ -1,9 +1,12 @@
 //! Checks each site's reserve: the waiting tasks that it may start while its master is unreachable
 //! (guarantee F8).
 //!
-//! A site must not use its reserve while the master is connected. A reserve must not hold tasks
-//! that have side effects, whose user has excluded the site, or that fall under a limit: on
-//! concurrency, on start rate, or on the project-wide resource `SEATS`.
+//! A site must not use its reserve while the master is connected. A reserve must not hold a task
+//! that:
+//!
+//! - has side effects,
+//! - excludes this site, or
+//! - falls under a limit on concurrency, on start rate, or on the project-wide resource `SEATS`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,10 +23,12 @@ pub struct ReserveChecker {
     unused_entries: BTreeMap<(ActorId, AttemptId), ActorId>,
     /// When each link came up, by actor and peer.
     linked_since: BTreeMap<(ActorId, ActorId), Time>,
-    /// Foremen that have lost the link to a child, and may therefore assign reserve tasks while
-    /// connected. Such a foreman may have first assigned a task while its master was away, in a
-    /// frame that was lost before this checker saw it. Repeating that assignment would look like a
-    /// violation.
+    /// Foremen that have lost the link to a child. They are exempt from the rule against using a
+    /// reserve while the master is connected.
+    ///
+    /// A foreman may assign a reserve task while its master is away, and the frame may be lost with
+    /// the link before this checker sees it. If the foreman assigns the task again after the master
+    /// has returned, the checker would mistake that for the entry's first use.
     exempt_foremen: BTreeSet<ActorId>,
 }
 

@@ -55,7 +55,7 @@ struct CacheEntry {
     stamp: Stamp,
     digest: Digest,
     /// The entry's key in `paths_by_use`.
-    turn: u64,
+    last_use: u64,
 }
 
 impl HashCache {
@@ -83,8 +83,8 @@ impl HashCache {
     /// Caches a digest. `wall_ns` is the wall-clock time at which hashing began. Takes O(log n)
     /// time.
     ///
-    /// A file written within the last [`SETTLED_NS`] is not cached, because another write of the same length could
-    /// leave the same stamp.
+    /// A file written within the last [`SETTLED_NS`] is not cached, because timestamps are coarse:
+    /// another write could still follow without changing the stamp.
     pub fn remember(&mut self, wall_ns: i128, path: &Path, stamp: Stamp, digest: Digest) {
         self.forget(path);
         if stamp.mtime_ns.saturating_add(SETTLED_NS) <= wall_ns && self.files_max > 0 {
@@ -108,7 +108,7 @@ impl HashCache {
 
     fn forget(&mut self, path: &Path) -> Option<CacheEntry> {
         let entry = self.files.remove(path)?;
-        self.paths_by_use.remove(&entry.turn);
+        self.paths_by_use.remove(&entry.last_use);
         Some(entry)
     }
 
@@ -120,7 +120,7 @@ impl HashCache {
             CacheEntry {
                 stamp,
                 digest,
-                turn: self.use_counter,
+                last_use: self.use_counter,
             },
         );
     }
@@ -140,6 +140,7 @@ mod tests {
         inode: 2,
         device: 3,
     };
+    /// The earliest time at which a file with `STAMP` can be cached.
     const LATER: i128 = 5 + SETTLED_NS;
 
     #[test]

@@ -47,16 +47,16 @@ const INITIAL_RTT: Duration = Duration::from_millis(50);
 /// How long a peer may delay an acknowledgement. This is below the default of 25 ms, because a
 /// short command waits for several acknowledgements.
 const ACK_DELAY: Duration = Duration::from_millis(2);
-/// The receive window of one stream. quinn closes a connection when a stream has too many gaps,
-/// which cannot happen with a window of at most 2 048 packets.
+/// The receive window of one stream. quinn closes a connection when lost packets leave too many
+/// gaps in a stream, which cannot happen with a window of at most 2 048 packets.
 pub(super) const STREAM_WINDOW_BYTES: u32 = 2 << 20;
 /// The receive window of one connection: eight full streams.
 pub(super) const WINDOW_BYTES: u32 = 8 * STREAM_WINDOW_BYTES;
 /// The transfer rate above which a path gets parallel connections. A slower transfer uses less than
 /// 5 % of a core.
 pub const FAST_BYTES_PER_S: u64 = 16_000_000;
-/// Packets per acknowledgement on a parallel connection. One acknowledgement costs as much as ten
-/// data packets.
+/// Data packets per acknowledgement on a parallel connection. One acknowledgement costs as much as
+/// ten data packets.
 const PARALLEL_ACK_PACKETS: u32 = 32;
 /// A loopback address that uses the packet sizes of a real network, for benchmarks and tests.
 pub const SIMULATED_HOST: Ipv4Addr = Ipv4Addr::new(127, 77, 0, 1);
@@ -80,7 +80,8 @@ const LARGE_MTU_BYTES: u16 = 6_500;
 /// The largest UDP payload accepted, slightly above [`LARGE_MTU_BYTES`].
 const RECEIVE_BYTES_MAX: u16 = 6_600;
 
-/// quinn sends up to ten packets per system call, and together they must fit in one UDP datagram.
+/// quinn passes up to ten packets to the kernel as one buffer, which must not exceed the largest
+/// UDP payload of 65,507 bytes.
 const _: () = assert!(
     LARGE_MTU_BYTES as u32 * 10 <= 65_507,
     "a batch of packets fits one system call"
@@ -98,7 +99,8 @@ const _: () = assert!(
     "what is sent can be received"
 );
 
-/// Returns the idle timeout in milliseconds: [`IDLE_TIMEOUT_MS`], or the value of the environment variable `MUSTER_IDLE_TIMEOUT_MS`.
+/// Returns the idle timeout in milliseconds: [`IDLE_TIMEOUT_MS`], or the value of the environment
+/// variable `MUSTER_IDLE_TIMEOUT_MS`.
 ///
 /// The variable is undocumented. It lets tests that drop connections on purpose finish sooner.
 fn idle_timeout_ms() -> u32 {
@@ -241,6 +243,7 @@ pub(super) enum Profile {
     /// Sends fewer keep-alives. Daemons use this for connections on which no task's lease depends,
     /// such as file transfers.
     Quiet,
+    /// For parallel connections: fewer acknowledgements and larger packets.
     Parallel,
 }
 

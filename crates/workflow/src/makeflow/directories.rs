@@ -34,13 +34,13 @@ pub fn created_directory<'a>(command: &str, output: &'a str) -> Option<&'a str> 
                         .any(|operand| plain_name(operand) == directory)
             }
             (Some("cp" | "mv" | "ln"), [source, target]) => {
-                // `cp -r a out` creates `out` if it is missing, and otherwise creates `out/a`.
+                // `cp -r a out` creates `out` if it is missing, and otherwise creates `out/a`. So
+                // if the rule's output is `out/a` or lies below it, the command expects `out` to
+                // exist. A wildcard source suggests the same.
                 let copied_into = format!(
                     "{directory}/{}/",
                     plain_name(source).rsplit('/').next().unwrap_or_default()
                 );
-                // So if the output is `out/a` or lies below it, the command expects `out` to exist.
-                // A wildcard source suggests the same.
                 target.trim_start_matches("./") == directory
                     && !source.contains(['*', '?', '[', '$'])
                     && !format!("{}/", plain_name(output)).starts_with(&copied_into)

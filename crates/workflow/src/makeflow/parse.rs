@@ -12,21 +12,21 @@ use super::{
 };
 use crate::makeflow::error::Problem;
 
-/// Parses a workflow. `process` looks up environment variables, which apply unless the workflow
+/// Parses a workflow. `lookup_env` looks up environment variables, which apply unless the workflow
 /// defines the same name.
 ///
 /// # Errors
 /// Fails if the text is not a valid workflow.
 pub fn parse(
     text: &str,
-    process: &dyn Fn(&str) -> Option<String>,
+    lookup_env: &dyn Fn(&str) -> Option<String>,
 ) -> Result<Makeflow, SyntaxError> {
     let mut parser = Parser {
         text,
         offset: 0,
         start_line: 0,
         end_line: 0,
-        lookup_env: process,
+        lookup_env,
         variables: BTreeMap::new(),
         budget: ExpansionBudget::default(),
         exported: BTreeSet::new(),
@@ -42,6 +42,7 @@ pub fn parse(
     if let Some(declared_outputs) =
         declared_outputs.filter(|declared_outputs| !declared_outputs.is_empty())
     {
+        // The value has already been expanded, so only split it into file names.
         let whole = Part {
             text: &declared_outputs,
             start: 0,
@@ -75,6 +76,7 @@ struct Parser<'a> {
     /// Looks up a variable in the process's environment.
     lookup_env: &'a dyn Fn(&str) -> Option<String>,
     variables: BTreeMap<String, String>,
+    /// Limits the memory and time that variable expansion uses.
     budget: ExpansionBudget,
     /// Names of the variables that are exported to the rules' commands.
     exported: BTreeSet<String>,
@@ -250,7 +252,7 @@ impl<'a> Parser<'a> {
         amount
     }
 
-    /// Evaluates an assignment that is local to a rule.
+    /// Evaluates an assignment that applies to only one rule. `rule` holds its variables so far.
     fn rule_value(
         &self,
         assignment: &Assignment<'a>,
@@ -453,7 +455,8 @@ impl<'a> Parser<'a> {
             let value = resources.get_mut(name).and_then(|resource| *resource);
             environment.extend(value.map(|value| (name.to_owned(), value.to_string())));
         }
-        // The bytes charged to the memory budget, which are released if the environment is shared.
+        // The bytes charged to the memory budget. They are released again if this rule can share
+        // the previous rule's environment.
         let mut bytes = 0;
         // If the workflow sets `BATCH_OPTIONS`, the variable is passed on even without `export`.
         let options = BATCH_OPTIONS.to_owned();
@@ -484,7 +487,8 @@ impl<'a> Parser<'a> {
     }
 }
 
-/// Parses the `LOCAL` and `MAKEFLOW` prefixes. Returns whether the rule is local, and its action.
+/// Parses the `LOCAL` and `MAKEFLOW` prefixes. Returns whether the command has the `LOCAL` prefix,
+/// and the action: a nested workflow after `MAKEFLOW`, and otherwise a shell command.
 fn parse_action(text: &str) -> (bool, Action) {
     let strip_keyword = |text: &str, word: &str| {
         let rest = text.strip_prefix(word)?;

@@ -1,4 +1,5 @@
-//! Recognises shell scripts in a command, and selects the shell that runs a shell command.
+//! Recognises shell code in a task's command, and selects the shell that runs it. Shell code is
+//! either the whole command (a shell line, such as `'sort {} | uniq'`) or the script after `sh -c`.
 
 use super::script_variables::Dialect;
 

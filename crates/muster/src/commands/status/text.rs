@@ -20,7 +20,8 @@ use muster_report::text_table::TextTable;
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Details {
     pub is_verbose: bool,
-    /// Whether other people use the federation, which makes the workers' key protection relevant.
+    /// Whether other people use the federation. If so, the text shows how workers hide their keys
+    /// from tasks.
     pub has_invited_people: bool,
 }
 
@@ -36,8 +37,8 @@ pub(super) fn describe(live: &LiveProject, details: Details) -> String {
     add("tasks", vec![describe_phases(&live.phases())]);
     add("total", vec![describe_totals(status)]);
     add("rate", Vec::from_iter(live.rate().map(|_| live.progress())));
-    add("failed", Vec::from_iter(describe_failed(live)));
-    add("", describe_failures(live));
+    add("failed", Vec::from_iter(describe_failed_count(live)));
+    add("", describe_failure_groups(live));
     add("wait", describe_waits(live));
     add("rerun", describe_losses(status));
     add(
@@ -104,7 +105,9 @@ fn describe_totals(status: &StatusReply) -> String {
     )
 }
 
-fn describe_failed(live: &LiveProject) -> Option<String> {
+/// Describes how many tasks `muster retry` would submit again. That command skips superseded
+/// failures, which were followed by a successful run.
+fn describe_failed_count(live: &LiveProject) -> Option<String> {
     let status = &live.status;
     let failed = status.failed.saturating_sub(live.superseded_failures);
     if failed == 0 && status.failed > 0 {
@@ -124,7 +127,7 @@ fn describe_failed(live: &LiveProject) -> Option<String> {
 }
 
 /// Returns a line for each of the largest groups of similar failures.
-fn describe_failures(live: &LiveProject) -> Vec<String> {
+fn describe_failure_groups(live: &LiveProject) -> Vec<String> {
     let lines = live
         .failures
         .iter()
@@ -161,8 +164,8 @@ fn describe_failures(live: &LiveProject) -> Vec<String> {
     lines.collect()
 }
 
-/// Returns a line for each reason why tasks are waiting. Reasons that need the user's action come
-/// first.
+/// Returns a line for each reason why tasks are waiting. Blocked tasks, which no connected worker
+/// can run, come first.
 fn describe_waits(live: &LiveProject) -> Vec<String> {
     let phases = live.phases();
     let only_needs_slot = |queue: &WaitingQueue| match queue.reason.wait() {
@@ -200,7 +203,7 @@ fn describe_waits(live: &LiveProject) -> Vec<String> {
     );
     // Tasks without a listed reason are assumed to wait for a free slot. That holds only while
     // other tasks are running; otherwise a note gives the real cause, such as a restart. Assume
-    // nothing for a master with wire version 8, which reports no reasons at all.
+    // nothing for an older master without `activity`, because it reports no reasons at all.
     let is_busy =
         phases.running > 0 && live.status.can_progress() && live.status.activity.is_some();
     let waiting_for_slot = phases.queued.saturating_sub(explained);

@@ -65,7 +65,7 @@ impl TaskListFilter {
         let task = |name| value(name).parse().ok().map(TaskId);
         TaskListFilter {
             phase_filter: PhaseFilter::all()
-                .find(|kind| kind.name() == value("state"))
+                .find(|choice| choice.name() == value("state"))
                 .unwrap_or(PhaseFilter::All),
             from: task("from").map_or(1, |task| task.0),
             words: value("words"),
@@ -111,6 +111,7 @@ impl TaskListFilter {
         ]
     }
 
+    /// Returns the URL of the page that has this filter and starts at task `from`.
     fn address(&self, from: u64) -> String {
         let (fields, from) = (self.fields(), from.to_string());
         let fields = fields.iter().map(|(name, value)| (*name, value.as_str()));
@@ -122,19 +123,19 @@ impl TaskListFilter {
 
     /// Renders the links and the search form that change the filter.
     fn controls(&self) -> Markup {
-        let phase_links = PhaseFilter::all().map(|kind| {
+        let phase_links = PhaseFilter::all().map(|choice| {
             let other = TaskListFilter {
-                phase_filter: kind,
+                phase_filter: choice,
                 failed_like: None,
                 queued_with: None,
                 ..self.clone()
             };
-            let label = if let PhaseFilter::In(phase) = kind {
+            let label = if let PhaseFilter::In(phase) = choice {
                 phase.label()
             } else {
-                kind.name()
+                choice.name()
             };
-            nav_link(&other.address(1), label, kind == self.phase_filter)
+            nav_link(&other.address(1), label, choice == self.phase_filter)
         });
         let fields = self.fields();
         // The search form preserves every parameter except `words`, which the user types.
@@ -143,21 +144,21 @@ impl TaskListFilter {
             .map(|(name, value)| (*name, value.as_str()))
             .collect();
         // These labels match the parameters after `state`, in the order of `fields`.
-        let active_filters = [
+        let labels = [
             "site",
             "worker",
             "tasks submitted with task",
             "tasks that failed like task",
             "tasks queued with task",
         ];
-        let active_filters = active_filters
+        let active_filters = labels
             .iter()
             .zip(&preserved[1..])
             .filter(|(_, (_, value))| !value.is_empty());
         let active_filters: Vec<String> = active_filters
             .map(|(description, (_, value))| format!("{description} {value}"))
             .collect();
-        let active_filters = (!active_filters.is_empty()).then(|| {
+        let filter_summary = (!active_filters.is_empty()).then(|| {
             // Keep only the first parameter, `state`.
             let all = link(&address("tasks", &preserved[..1]), "Show all");
             tag("p").holding([text(format!("Only {}. ", active_filters.join(", "))), all])
@@ -170,7 +171,7 @@ impl TaskListFilter {
                 "Site, worker, category, command or error",
                 &self.words,
             ),
-            active_filters.unwrap_or_default(),
+            filter_summary.unwrap_or_default(),
         ])
     }
 }

@@ -53,7 +53,7 @@ struct Group {
     success_core_us: u128,
     /// The core time of all runs, including lost runs.
     run_core_us: u128,
-    run_time_us: u128,
+    success_wall_us: u128,
     /// The times from a task's submit to its first start.
     waits: Quantiles,
 }
@@ -97,7 +97,7 @@ impl Groups {
             failed: 0,
             success_core_us: 0,
             run_core_us: 0,
-            run_time_us: 0,
+            success_wall_us: 0,
             waits: Quantiles::new(),
         });
         self.index_by_name.insert((kind, name.to_owned()), index);
@@ -140,7 +140,7 @@ impl Groups {
         self.update_groups(groups, |group| {
             group.succeeded += 1;
             group.success_core_us += core_us;
-            group.run_time_us += u128::from(wall.0);
+            group.success_wall_us += u128::from(wall.0);
         });
     }
 
@@ -149,13 +149,13 @@ impl Groups {
         self.update_groups(groups, |group| group.failed += 1);
     }
 
-    /// Returns the mean run time of a category's results in seconds, if it has any.
+    /// Returns the mean run time of a category's successful runs in seconds, if it has any.
     pub fn mean_run_time_s(&self, category: &str) -> Option<f64> {
         let index = self
             .index_by_name
             .get(&(GroupKind::Category, category.to_owned()))?;
         let group = &self.groups[usize::from(*index)];
-        (group.succeeded > 0).then(|| group.run_time_us as f64 / 1e6 / group.succeeded as f64)
+        (group.succeeded > 0).then(|| group.success_wall_us as f64 / 1e6 / group.succeeded as f64)
     }
 
     /// Returns a report for each group that had runs, sorted by kind.
@@ -186,8 +186,8 @@ impl Groups {
     }
 }
 
-/// The time of each submit, keyed by its first task. If submits begin at tasks 1 and 50, task 30
-/// belongs to the first.
+/// The time of each submit, keyed by its first task. A submit adds consecutive tasks, so with the
+/// keys 1 and 50, task 30 has the time that is stored under 1.
 #[derive(Debug, Default)]
 pub(super) struct SubmitTimes(BTreeMap<TaskKey, Time>);
 

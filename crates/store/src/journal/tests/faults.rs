@@ -1,5 +1,6 @@
 //! Journal tests with injected system call failures. Each call is a step. `Plan::Once` fails a
 //! single step, and `Plan::From` simulates a crash by failing all later steps too.
+//! `fault::with` runs a closure under a plan, and returns its result and the number of steps.
 
 use super::*;
 
@@ -24,6 +25,7 @@ fn failed_commit_can_be_retried_without_loss_or_duplicates() {
             );
             journal.append(&[b'e'; 200]);
             let (result, step_count) = fault::with(Plan::Once(step), errno, || journal.commit());
+            // Stop once every step of the commit has been made to fail.
             if step >= step_count {
                 break;
             }

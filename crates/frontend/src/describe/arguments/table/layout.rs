@@ -15,7 +15,7 @@ use super::{HeaderPlace, TableAmbiguity, TableOptions};
 /// What a table is read for.
 #[derive(Clone, Copy)]
 pub(super) enum Purpose<'a> {
-    /// The rows fill a command whose placeholders have these names and positions.
+    /// The rows fill a command with these placeholders, such as `sample` or the position `2`.
     Arguments(&'a [&'a str]),
     /// The simulator reads the table, and selects the columns itself.
     Measurements,
@@ -92,8 +92,8 @@ fn choose(
     let mut candidates = candidates.into_iter();
     let best = candidates.next()?;
     let mut runner_up = candidates.find(|layout| layout.width > 1 && layout.rank() == best.rank());
-    // The best layout fits poorly, so try whitespace as the separator. That layout must have a used
-    // name, or else the rank (no used name, several columns, rows of equal width).
+    // If the best layout fits poorly, try whitespace as the separator. The result is considered if
+    // it has a used name, or if it has several columns and rows of equal width.
     if !best.has_used_name && (best.width == 1 || best.ragged_row().is_some()) {
         let blanks = read_with_whitespace()
             .filter(|layout| layout.has_used_name || layout.rank() == (false, true, true));
@@ -294,8 +294,8 @@ fn has_any_name(row: &Record, used_names: &[&str]) -> bool {
 
 /// Counts the title rows at the top of the table.
 ///
-/// Comments and mostly empty rows are titles if a clear header follows them. Without a clear
-/// header, a row is a title only if it is a comment and its width differs from the last row's.
+/// Comments and sparse (at least half empty) rows are titles if a clear header follows them.
+/// Otherwise a row is a title only if it is a comment and its width differs from the last row's.
 fn count_titles(rows: &[Record]) -> usize {
     let width = rows.last().map_or(0, |row| row.fields.len());
     let is_comment = |row: &&Record| row.is_comment() && row.fields.len() != width;
