@@ -1,6 +1,6 @@
 //! Tests that field names stay stable in JSON that other programs or later releases read.
 //!
-//! The golden files in `tests/golden/` are never changed. A missing one is written when
+//! The golden files in `tests/golden/` are never changed. A missing file is written when
 //! `MUSTER_GOLDEN=write` is set.
 
 use std::collections::BTreeSet;
@@ -115,6 +115,7 @@ fn reports_of_the_simulator_keep_their_fields() {
     let simulated = fixture.run("sim run small.toml --json", SOON);
     let chaos = fixture.run("sim chaos --seeds 1 --json", SOON);
     let mut fields = BTreeSet::new();
+    // In the golden file, the fields of `sim chaos` have the prefix `storm`.
     for (name, result) in [("run", simulated), ("storm", chaos)] {
         collect_fields(name, &result.ended_with(0).last_json(), &mut fields);
     }

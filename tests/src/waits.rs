@@ -17,6 +17,7 @@ fn numbers_that_name_no_task_are_an_error_and_ranges_skip_them() {
     let fixture = Fixture::new();
     let _daemons = start_project(&fixture);
     run(&fixture, "submit --after all --wait true", 0);
+    // Only task 1 exists. MU0311 is the error for an invalid selection of tasks.
     for line in ["wait 2", "wait 1 9", "wait 5-9", "wait @none", "retry 9"] {
         assert!(run(&fixture, line, 2).stderr.contains("MU0311"), "{line}");
     }
@@ -50,6 +51,7 @@ fn a_failure_is_reported_and_retried_without_the_event_log() {
         );
     }
     fixture.write("job", "echo corrected");
+    // `retry` prints the number of the new task.
     assert_eq!(run(&fixture, "retry", 0).stdout, "2\n");
     assert_eq!(run(&fixture, "wait last", 0).stdout, "corrected\n");
 }
@@ -72,6 +74,7 @@ fn a_failure_collected_by_a_killed_wait_fails_the_next_wait() {
         format!("worker {} --feature late", master.address()),
     );
     run(&fixture, "wait all", 1);
+    // After a new submit, the reported failure no longer counts.
     run(&fixture, "submit true", 0);
     run(&fixture, "wait all", 0);
 }
@@ -96,7 +99,7 @@ fn people_wait_for_the_tasks_of_others_and_take_only_their_own_results() {
     );
     run(&fixture, "submit 'echo owner; false'", 0);
     // Tasks 1 and 2 are Carol's, and task 3 is the owner's. Only the owner may collect other
-    // people's results, with `--everyone`.
+    // people's results, with `--everyone`. Carol gets the permission error MU0317.
     let wait_for_carol = run(&fixture, "wait 1-2", 0);
     assert!(
         wait_for_carol.stdout.is_empty() && wait_for_carol.stderr.contains("tasks 1-2: done"),
@@ -115,6 +118,7 @@ fn people_wait_for_the_tasks_of_others_and_take_only_their_own_results() {
         "first\n"
     );
     assert_eq!(run(&fixture, "wait all --everyone", 0).stdout, "second\n");
+    // Tasks 4 and 5 never start, because no worker has the feature `none`. The owner cancels both.
     run(&fixture, "submit --feature none true", 0);
     run(&fixture, &format!("wait {carol} 4 --timeout 1"), 4);
     run(&fixture, &format!("submit {carol} --feature none true"), 0);
@@ -164,6 +168,8 @@ fn a_task_that_the_master_runs_again_keeps_its_output_directory() {
         "submit --wait --output-dir out --output r --input job sh job",
         1,
     );
+    // The task failed because `late` is missing. With the script deleted, the retry has to use the
+    // master's copy.
     fs::remove_file(fixture.work().join("job")).expect("the local script is deleted");
     fixture.write("late", "result");
     run(&fixture, "retry", 0);
@@ -224,6 +230,7 @@ fn run_reports_a_result_collected_by_another_wait() {
     let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
     assert_eq!(run(&fixture, "wait all", 0).stdout, "result\n");
     kill_process(process, Signal::CONT).expect("the run goes on");
+    // MU0320 says that another command has taken the result.
     assert!(running.finish(LONG).ended_with(1).stderr.contains("MU0320"));
     assert_eq!(
         run(&fixture, "run --on p --joblog log --resume echo result", 0).stdout,
@@ -278,6 +285,7 @@ fn the_status_leaves_out_failures_that_a_retry_has_repeated() {
     let _daemons = start_project(&fixture);
     fixture.write("step.sh", "echo bad header >&2; false");
     run(&fixture, "submit --wait sh step.sh ::: 1 2 3", 1);
+    // The retries are tasks 4 to 6, and only task 6 fails.
     fixture.write("step.sh", "[ $1 != 3 ] || { echo disk quota >&2; false; }");
     run(&fixture, "retry", 0);
     run(&fixture, "wait last", 1);
@@ -295,6 +303,7 @@ fn the_status_leaves_out_failures_that_a_retry_has_repeated() {
 fn unsaved_output_fails_every_wait() {
     let fixture = Fixture::new();
     let _daemons = start_project(&fixture);
+    // The output directory cannot be created, because its parent is a regular file.
     fixture.write("file", "");
     run(
         &fixture,
@@ -320,6 +329,7 @@ fn a_retry_keeps_an_input_that_is_gone_and_runs_a_dependent_task_once() {
     );
     run(&fixture, "submit --after last echo after", 0);
     run(&fixture, "wait all", 1);
+    // The rename both removes the five-byte input and creates the file that task 1 was missing.
     fs::rename(fixture.work().join("data"), ready).expect("the input is moved");
     assert_eq!(run(&fixture, "retry", 0).stdout, "3-4\n");
     assert_eq!(run(&fixture, "wait all", 0).stdout, "5\nafter\n");
@@ -372,6 +382,7 @@ fn wait_prints_failures_last_and_status_explains_a_stopped_project() {
         last[0].starts_with(" 8 ok, 1 failed") && last[2].contains("test 2 != 2"),
         "{stderr}"
     );
+    // A directory with the project's name must not confuse `report`.
     fixture.write("lab/notes", "");
     run(&fixture, "report lab", 0);
 

@@ -14,7 +14,7 @@ use raft::ReadState;
 use crate::requests::RequestStage;
 use crate::{CatalogReplica, ReplicaOutput, RequestId};
 
-/// Pending reads. A read moves from `waiting` to `rounds`, and then to `confirmed`.
+/// Pending reads. A read moves from `waiting` to `unconfirmed`, and then to `confirmed`.
 #[derive(Debug, Default)]
 pub(crate) struct PendingReads {
     waiting: Vec<RequestId>,
@@ -43,7 +43,8 @@ impl PendingReads {
 impl CatalogReplica {
     /// Requests a confirmation of the waiting reads, if a leader is known.
     pub(crate) fn confirm_reads(&mut self, now: Time) {
-        // Allow three round trips, because a follower asks the leader, which then asks a majority.
+        // A confirmation takes up to two round trips: from a follower to the leader, and from the
+        // leader to a majority. Retry after three.
         let retry_delay = READ_RETRY.max(Span(3 * self.round_trip().0));
         while let Some(round) = self.reads.unconfirmed.front()
             && now.since(round.started_at) >= retry_delay

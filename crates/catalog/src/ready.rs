@@ -1,9 +1,11 @@
-//! Processes the Raft library's `Ready` states: writes the journal records, then sends the messages
-//! that depend on them, then applies the committed entries.
+//! Carries out the work that the Raft library hands to a catalog replica.
 //!
-//! A `Ready` state is a batch of work that the library hands to the application. One journal sync
-//! may make several batches durable. This file also compacts the log and compares state hashes with
-//! the leader.
+//! The library hands over its work in batches of type `Ready`. For each `Ready`, the replica writes
+//! the new Raft log entries to its journal on disk, sends the messages, and applies the committed
+//! entries to the directory (the catalog's replicated data). The journal is synced asynchronously,
+//! so one sync may make several batches durable.
+//!
+//! This file also compacts the log, and compares the directory's hash with the leader's.
 
 use muster_proto::catalog::CatalogCommand;
 use muster_proto::catalog::NodeId;
@@ -19,16 +21,16 @@ use crate::record::{CatalogRecord, LogUpdate};
 use crate::requests::decode_proposal;
 use crate::{CatalogReplica, HaltReason, ReplicaOutput, convert};
 
-/// A `Ready` state that is not yet durable.
+/// A `Ready` batch that is not yet durable.
 #[derive(Debug)]
 pub(crate) struct UnsyncedReady {
-    /// The Raft library's number for the state.
+    /// The Raft library's number for the batch.
     number: u64,
-    /// The state is durable once the journal is synced up to this record.
+    /// The batch is durable once the journal is synced up to this record.
     lsn: Lsn,
-    /// Whether the state contains entries or a snapshot.
+    /// Whether the batch contains entries or a snapshot.
     has_log_data: bool,
-    /// The log index of the state's snapshot, or 0 if it has none.
+    /// The log index of the batch's snapshot, or 0 if it has none.
     snapshot_index: u64,
 }
 
@@ -48,7 +50,7 @@ impl CatalogReplica {
             let reads = ready.take_read_states();
             let committed = ready.take_committed_entries();
             self.raft_node.advance_append_async(ready);
-            // If the state needed no new record, it may be durable already.
+            // If the batch needed no new record, it may be durable already.
             self.on_records_durable(self.durable_lsn);
             self.send_messages(now, is_leader, messages, out);
             self.reads_confirmed(now, reads);
@@ -100,7 +102,7 @@ impl CatalogReplica {
                 .any(|unsynced| unsynced.has_log_data)
     }
 
-    /// Tells the Raft library which `Ready` states are durable, now that the journal is synced up
+    /// Tells the Raft library which `Ready` batches are durable, now that the journal is synced up
     /// to `lsn`.
     pub(crate) fn on_records_durable(&mut self, lsn: Lsn) {
         self.durable_lsn = self.durable_lsn.max(lsn.min(self.lsn));
@@ -296,7 +298,7 @@ impl CatalogReplica {
         self.entry_applied(index, term, Some(reply), out);
     }
 
-    /// Checks the leader's state hash in a `CheckHash` proposal against the local hash at the same
+    /// Checks the leader's directory hash in a `CheckHash` against the local hash at the same
     /// log index. Returns a reason to halt if the hashes differ (guarantee C7).
     fn find_divergence(&self, proposal: &Proposal) -> Option<HaltReason> {
         let CatalogCommand::CheckHash {
@@ -386,8 +388,8 @@ fn split_append(message: Message) -> Vec<Message> {
     messages
 }
 
-/// The number of local state hashes kept for comparison with the leader's. Must cover all entries
-/// that can be in flight.
+/// The number of local directory hashes that are kept. A hash must still be there when the leader's
+/// `CheckHash` for the same index is applied.
 const RECENT_HASHES_MAX: usize = 64;
 /// The log is compacted once its entries exceed this size, regardless of their number.
 const COMPACT_BYTES: usize = DIRECTORY_BYTES_MAX as usize;

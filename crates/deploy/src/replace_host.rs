@@ -29,7 +29,8 @@ use crate::services::Manager;
 use crate::step::Step;
 use crate::{private_file, services, tunnel};
 
-/// The information, besides the signing key, that a replacement host needs.
+/// The information, besides the signing key, that a replacement host needs. It is saved in the
+/// backup, and again after a restore to record what `finish` still has to do.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Deployment {
@@ -158,8 +159,9 @@ pub fn finish(manager: Manager, project: &str) -> Result<Vec<Step>, CommandError
 /// Moves a project's state to the replacement host, by running its master as a temporary service.
 ///
 /// If a master on another host has taken over, the local master runs with `--standby` to copy the
-/// state. Otherwise it runs with `--take-over` on the restored backup. The temporary service is
-/// then removed, so that `muster up` can start the master normally.
+/// state. Otherwise, if the user has restored a backup of the project's state here, the master runs
+/// on that state with `--take-over`. The temporary service is then removed, so that `muster up` can
+/// start the master normally.
 fn adopt_project(manager: Manager, project: &str) -> Result<(), CommandError> {
     let (master, location) = (
         Daemon::master(project)?.on_this_host()?,
@@ -194,14 +196,15 @@ fn adopt_project(manager: Manager, project: &str) -> Result<(), CommandError> {
     Daemon::master(project)?.uninstall()
 }
 
-/// Removes the lost host from the allowed standbys. Each backup lists its source host as an allowed
-/// standby, and `muster net check` would report that host as missing.
+/// Removes the lost host from the allowed standbys. A project's backup lists its source host as an
+/// allowed standby, so `muster net check` would report the lost host as missing.
 fn deny_lost_host(master: &MasterLocation) -> Result<(), CommandError> {
     let members = Authority::open_or_create(&dirs::keys()?)?.members()?;
     if let (_, Reply::StandbyHosts(keys)) =
         primary::request(master, &CopyRequest::ListStandbyHosts)?
     {
-        // The lost host founded the federation, so its key is not among those of the joined hosts.
+        // Recognize the lost host by its absence from `members`. That list has only the hosts that
+        // joined the federation, and the lost host founded it.
         for key in keys
             .into_iter()
             .filter(|key| members.iter().all(|member| member.key != *key))

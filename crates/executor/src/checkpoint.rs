@@ -20,13 +20,14 @@ use crate::message::{FinishedRun, RunSpec};
 pub(crate) use layout::Layout;
 pub(crate) use named_state::{CheckpointHashes, checkpoint_outputs};
 
-/// What a snapshot contains in addition to the outputs that an interrupted attempt returns to the
-/// user.
+/// The extra files that are saved for a snapshot. An interrupted attempt's result has only the
+/// outputs that the user receives even on failure, which may not be enough to continue from.
 #[derive(Debug, Default)]
 pub(crate) struct SavedFiles {
     /// The files that were collected only for the snapshot: the outputs that the user receives only
     /// on success, and the files in `undeclared`.
     pub outputs: Vec<ReturnedFile>,
+    /// What the files' contents do not show, such as permissions and symbolic links.
     pub layout: Layout,
     /// The paths of files that the next attempt needs although they are not declared as outputs,
     /// such as an input that the task has modified.
@@ -49,8 +50,8 @@ pub(crate) fn build_snapshot(
         .as_ref()
         .filter(|_| checkpoint_outputs(run).next().is_some())
     else {
-        // Return an empty snapshot, because a task that declares no checkpoint files, such as a
-        // batch job, restarts from the beginning.
+        // Return an empty snapshot, because a task that declares no checkpoint files restarts from
+        // the beginning.
         return Ok(Checkpoint::default());
     };
     let outputs = finished.outputs.iter().chain(&saved.outputs);
@@ -65,6 +66,7 @@ pub(crate) fn build_snapshot(
             .map(|file| to_snapshot_input("stdout", file)),
         stderr: store_stream(store, &finished.stderr)?
             .map(|file| to_snapshot_input("stderr", file)),
+        // Add at least one time unit, because each checkpoint must have a higher run time.
         run_time: spec.previous.run_time + finished.wall.max(Span(1)),
         charged_time: Span::ZERO,
         empty_stops: 0,

@@ -1,8 +1,11 @@
 //! The state of a pool of batch jobs, and how worker connections and submission results update it.
 //!
-//! A *listing* is the batch system's list of jobs. A *hold* is a back-off: a growing pause in
-//! submissions after the batch system has refused a job. The pool identifies a job by the number in
-//! the job's name, which differs from the id that the batch system assigns.
+//! A pool submits jobs that run workers, and follows the jobs through the batch system's job
+//! listing. If jobs are refused or fail to start, the pool backs off: it puts submissions on hold,
+//! for longer each time.
+//!
+//! The pool numbers its jobs itself, and puts the number into each job's name. This number is
+//! unrelated to the id that the batch system assigns.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -36,7 +39,7 @@ pub struct Pool {
     /// Whether the site's budget is used up, in which case only jobs with running tasks are kept.
     #[serde(skip)]
     pub is_spent: bool,
-    /// The pool-wide back-off after refused submissions.
+    /// The back-off that puts all submissions on hold.
     pub hold: SubmitBackoff,
     /// Hosts on which no worker should start. SSH and local pools skip them when choosing a host.
     pub drained_hosts: BTreeSet<String>,
@@ -59,7 +62,7 @@ pub struct Pool {
     /// Evidence that the pool cannot serve tasks that exclude certain hosts, for example because
     /// its jobs keep landing on those hosts.
     pub(crate) unserved: Vec<UnservedExclusion>,
-    /// The causes of recent job terminations.
+    /// The inquiries into why recent jobs ended, and the causes that they found.
     #[serde(skip)]
     pub(crate) ends: JobEnds,
     /// A separate back-off for each refused *request* (a job's resources and time limit). Jobs with
@@ -77,9 +80,10 @@ pub struct Pool {
     /// more jobs the pool may queue. Reset whenever no tasks wait.
     #[serde(skip)]
     pub(crate) growing_since_ms: Option<WallMs>,
-    /// The slot count of the latest worker whose job did not request cores.
+    /// How many slots a worker has if its job requests no particular number of cores, as last
+    /// observed.
     pub(crate) worker_slots: u32,
-    /// When jobs were last listed; 0 forces a listing.
+    /// When the batch system was last asked for a job listing. 0 forces a new listing.
     pub(crate) asked_ms: WallMs,
     /// Whether the last listing contained none of the pool's jobs.
     pub(crate) is_empty: bool,
@@ -133,6 +137,7 @@ impl Pool {
     }
 
     /// Forgets refusals and learned limits if the user has resumed the pool since the last call.
+    /// `resumed` counts how often the user has done so.
     pub(crate) fn reset_if_resumed(&mut self, resumed: u32) {
         if self.hold.reset_if_resumed(resumed) {
             self.request_holds.clear();
@@ -392,16 +397,17 @@ impl Pool {
                 job.failure.clone_from(&job.connect_error);
             }
         }
-        // A job without an error message still counts as failed, unless the pool cancelled it, or
-        // the foreman was unreachable so that the worker may have come and gone unnoticed.
+        // If no worker connected, the job has failed even without an error message. There are two
+        // exceptions: the pool cancelled the job, or the pool could not observe it because the
+        // foreman was unreachable.
         let has_failed =
             !job.failure.is_empty() || !job.was_unobserved && job.cancelled_ms.is_none();
-        // A failed job that never left the queue may have asked for too much. Back off only that
-        // request.
-        let is_too_large = job.is_queued() && job.cancelled_ms.is_some();
+        // A job that the pool had to cancel while it was still queued may have asked for too much.
+        // Back off only that request.
+        let may_be_too_large = job.is_queued() && job.cancelled_ms.is_some();
         if !job.has_connected
             && has_failed
-            && !(is_too_large
+            && !(may_be_too_large
                 && self.back_off_request(now, definition, job.request(), &job.failure))
         {
             self.count_failed_start(now, &job);
@@ -500,8 +506,8 @@ impl Job {
 /// Maximum number of requests with their own back-off. A batch system that refuses more is probably
 /// refusing everything.
 const REQUEST_HOLDS_MAX: usize = 8;
-/// How long a terminated worker may take to disconnect after its last task. Only a disconnect
-/// within this time is investigated.
+/// The pool investigates a disconnect only if the worker had a task, or had just connected, within
+/// this time. It allows for the delay between terminating a worker and its disconnect.
 const DISCONNECT_WINDOW_MS: u64 = 15_000;
 /// Number of consecutive failed starts after which the pool backs off.
 const FAILED_STARTS_MAX: u32 = 3;

@@ -23,8 +23,8 @@ pub struct Assignment {
     pub epoch: Epoch,
     /// The attempts to send, in order.
     pub tasks: Vec<Assigned>,
-    /// The subset of `tasks` that needs a kind of worker that is scarce across all sites. Set only
-    /// if the child is a foreman, which cannot tell this from its own workers.
+    /// The tasks that need a kind of worker that is scarce across all sites. Set only for a
+    /// foreman, because it sees only its own workers and cannot judge scarcity itself.
     pub scarce: BTreeSet<TaskId>,
     /// The resources that each person uses at other sites, if the child is a foreman.
     pub usage_elsewhere: Vec<(String, Resources)>,

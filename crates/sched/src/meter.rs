@@ -61,7 +61,9 @@ impl Meter {
     }
 
     /// Applies a worker's activity report, and charges the attempts that are no longer listed.
-    /// `cost_of` is the fallback for workers on earlier releases, which report no costs.
+    ///
+    /// The report lists an attempt in `tasks` while it runs, and in `costs` until its result is
+    /// acknowledged. Workers on earlier releases report no costs, so `cost_of` supplies them.
     pub fn note_activity(
         &mut self,
         now: Time,
@@ -113,6 +115,7 @@ impl Meter {
                 attempts.entry(key).or_insert(metered);
             }
         }
+        // The remaining costs belong to attempts that are not running. Keep them for `note_end`.
         for (key, cost) in costs {
             attempts
                 .entry(key)
@@ -122,7 +125,7 @@ impl Meter {
     }
 
     /// Charges an attempt that has ended. `lease_cost` is the cost to use if no activity report has
-    /// listed the attempt. It is `None` unless the worker holds the task's current lease.
+    /// listed the attempt. Pass `None` if the worker no longer holds the task's lease.
     pub fn note_end(
         &mut self,
         now: Time,
@@ -237,6 +240,8 @@ impl MeteredAttempt {
         (self.state == RunState::Running).then(|| self.charge(run_time, key, worker))
     }
 
+    /// Charges the part of `run_time` that is not charged yet. The entry is marked as interrupted,
+    /// which `note_end` overrides if there is a result.
     fn charge(&mut self, run_time: Span, key: TaskKey, worker: &Peer) -> SiteTask {
         let wall = run_time - self.charged_time;
         self.charged_time += wall;

@@ -1,9 +1,10 @@
 //! Scripted tests of a primary master, for cases that the simulator's `standby` profile does not
 //! generate.
 //!
-//! The catalog has a record of the primary, which also lists the standby's *mirror* (its copy of
-//! the state) once that is in sync. A *swap* is a compare-and-swap of the record. An *epoch*
-//! numbers the starts of a master, and an `Lsn` numbers its journal records.
+//! A standby mirrors the primary's journal. Once the standby has caught up, the primary adds it to
+//! the primary's record in the catalog with a compare-and-swap ("swap"). The standby may then take
+//! over, so the primary may acknowledge work only up to the journal position (LSN) that the standby
+//! has stored. This position is `ack_limit`.
 
 use muster_proto::catalog::PrimaryRecord;
 use muster_proto::machine::Machine;
@@ -24,8 +25,8 @@ fn only_a_take_over_replaces_a_record_with_a_standby() {
         standby: standby.map(MirrorId),
         ..own_record()
     };
-    // Our process has epoch 5 and state directory (`copy`) 1. The arguments of `other_record` are another
-    // process's epoch, state directory and standby.
+    // Our process has epoch 5 (each start raises the epoch) and state directory (`copy`) 1. It may
+    // replace only an older record: one with a lower epoch, or with the same epoch and directory.
     for (other_record, may_start, may_take_over) in [
         (other_record(4, 2, None), true, true),
         (other_record(4, 2, Some(9)), false, true),
@@ -96,6 +97,7 @@ fn a_standby_resumes_unless_its_disk_was_rolled_back_or_the_backlog_dropped() {
         connect(&mut script, 10),
         PrimaryOutput::Resume(..)
     ));
+    // The primary drops the unconfirmed changes that the standby would need to resume.
     script.step(PrimaryInput::BacklogDropped);
     assert_eq!(connect(&mut script, 10), refused);
 }
@@ -193,6 +195,7 @@ impl Script {
         (script, mirror)
     }
 
+    /// Tells the primary that the catalog has its record at `version`, and that it lists `standby`.
     fn answer_from_catalog(
         &mut self,
         version: u64,

@@ -1,4 +1,9 @@
-//! Tests of when a standby tries to take over, which it does by swapping the catalog's record.
+//! Tests when a standby master tries to take over from a silent primary.
+//!
+//! The catalog has a record that names the primary and the standby that may replace it. A standby
+//! takes over with a compare-and-swap of this record (`CatalogCall::Swap`). In these tests the
+//! primary has process id 1 and state directory `CopyId(1)`, and the standby has id 2 for both. The
+//! record names the standby by its replication stream, `MirrorId(9)`.
 
 use muster_proto::catalog::PrimaryRecord;
 use muster_proto::machine::Machine;
@@ -26,6 +31,7 @@ fn installing_a_snapshot_restarts_the_take_over_timeout() {
         standby: mirror,
     };
 
+    // The timeout counts from the installation, not from the standby's start 60 s earlier.
     let tried_take_over = [Span::secs(1), PRIMARY_TIMEOUT].map(|delay| {
         let (found, mut outputs) = (
             VersionedRecord {

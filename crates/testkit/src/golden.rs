@@ -54,12 +54,12 @@ pub fn encode(record: &impl Record) -> Vec<u8> {
 }
 
 /// Checks that each record encodes to the bytes in its golden file, and decodes back. Also checks
-/// that decoding rejects missing bytes, extra bytes and an unknown schema. `newest_schema` is the highest
-/// schema number that the record type supports.
+/// that decoding rejects missing bytes, extra bytes and a schema (encoding version) above
+/// `newest_schema`.
 ///
-/// A schema is a version of a record's encoding, and each name ends in a schema number. For
-/// example, if the record `task.1` now encodes with schema 2, then `task.1.hex` must still decode
-/// to the record, and the new bytes are compared with `task.1-as-2.hex`.
+/// `records` pairs each record with its golden file's name, which ends in the file's schema. If the
+/// record named `task.1` now encodes with schema 2, then `task.1.hex` must still decode to the
+/// record, and the new bytes are compared with `task.1-as-2.hex`.
 ///
 /// # Panics
 /// Panics if any record fails a check.

@@ -8,7 +8,8 @@ use muster_workflow::replica_exchange::Exchange;
 use crate::ensemble;
 use crate::record::Record;
 
-/// Returns a table of the mean energy and native contacts at each temperature.
+/// Returns a table of the mean energy and native contacts at each temperature. Native contacts
+/// measure folding: they are the pairs of residues that touch in the folded protein.
 pub fn energies(exchange: &Exchange, record: &Record) -> Table {
     let sampled_rounds = exchange
         .energies()
@@ -81,8 +82,8 @@ pub fn ledger(record: &Record) -> Table {
     let unaccounted =
         i128::from(counters.attempts) - i128::from(received) - i128::from(counters.lost());
     if unaccounted != 0 {
-        // Some attempts may be neither received nor lost. In particular, a restart of the master
-        // loses everything that it counted after its last status reply.
+        // Some attempts may be neither received nor lost. Also, the counters come from polling the
+        // master, so they miss what happened between the last poll and a restart of the master.
         let name = match record.restarts() {
             0 => "+ handed back or still out",
             _ => "+ not seen around the master's restart",

@@ -1,6 +1,6 @@
 //! Recalls: requests to give back tasks that have not started, so that they can run elsewhere. The
-//! foreman recalls tasks from workers when other workers have free slots, and answers its parents'
-//! recalls.
+//! foreman recalls tasks from a child (a worker or a lower foreman) when another child has free
+//! slots. It also answers recalls from its parents (masters or higher foremen).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -89,14 +89,15 @@ impl PendingRecalls {
                 continue;
             };
             let awaits_predecessors = !lease.dependencies().is_empty();
-            // A task is assigned to a worker as soon as its inputs begin to arrive at the site, so
-            // the task may still be waiting for them. Forward the recall in that case too.
+            // Even a task that a worker holds may lack inputs, because a task is assigned as soon
+            // as its inputs begin to arrive at the site.
             let is_fetching = || {
                 lease
                     .assigned()
                     .is_some_and(|task| task.awaits_input(cache))
             };
             match lease.holder() {
+                // Forward the recall unchanged if the task cannot have started, or is at a foreman.
                 Some(child)
                     if awaits_predecessors || is_fetching() || leases.sched.is_foreman(child) =>
                 {
@@ -112,8 +113,8 @@ impl PendingRecalls {
                 {
                     leases.end_as_lost(cache, links, key, Loss::Evicted);
                 }
-                // A worker holds the task. Recall all unstarted tasks of the same class, that is,
-                // with the same requirements.
+                // Only the worker knows which of its tasks have started. So recall all tasks with
+                // the same requirements (class) that may still be waiting there.
                 Some(child) if !worker_placements.contains(&Placement { key, child }) => {
                     worker_placements.extend(leases.sched.recall_unstarted_of_class(key));
                 }

@@ -35,6 +35,7 @@ pub struct Spool {
     pub retained: BTreeMap<(MasterId, Digest), u64>,
     /// The core time used at this site and its child sites.
     pub usage: UsageTable,
+    /// The tasks that the site may start while their master is unreachable, and saved checkpoints.
     pub(crate) reserves: super::reserves::StoredReserves,
 }
 
@@ -71,8 +72,7 @@ impl Spool {
             .collect()
     }
 
-    /// Returns the number of reserve tasks, which the site may start while their master is
-    /// unreachable.
+    /// Returns the number of tasks in `reserves`.
     pub fn reserved_count(&self) -> usize {
         self.reserves
             .by_master

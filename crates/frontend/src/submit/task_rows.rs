@@ -1,5 +1,6 @@
-//! Maps the ids of a command's submitted tasks to their rows, the positions of their arguments in
-//! the run.
+//! Maps the id of each submitted task back to the row of arguments that the task was made from.
+//!
+//! For example, `muster run echo ::: a b c` has rows 0 to 2, which may get task ids 5, 6 and 20.
 
 use muster_proto::TaskId;
 
@@ -27,7 +28,8 @@ struct Segment {
 impl TaskRows {
     /// Adds submitted tasks.
     pub fn add(&mut self, submitted: SubmittedPart) {
-        // Unreadable rows count as submitted, because they already have their outcome.
+        // A row whose input files cannot be read fails without becoming a task. It still counts
+        // towards the total.
         self.submitted += submitted.unreadable.len() as u64;
         let mut row = submitted.first_row;
         for (first, last) in submitted.ranges {
@@ -65,7 +67,7 @@ impl TaskRows {
         (offset < segment.count).then(|| segment.first_row + offset)
     }
 
-    /// Marks a task as ended. Call this only once per task. A range is dropped when all its tasks
+    /// Marks a task as ended. Call this only once per task. A segment is dropped when all its tasks
     /// have ended.
     pub fn mark_ended(&mut self, task: TaskId) {
         let next_index = self
@@ -92,7 +94,7 @@ impl TaskRows {
         ranges
     }
 
-    /// Returns the number of submitted tasks.
+    /// Returns the number of submitted rows, including rows with unreadable files.
     pub fn submitted(&self) -> u64 {
         self.submitted
     }
@@ -135,6 +137,7 @@ mod tests {
         for task in [21, 5, 20] {
             rows.mark_ended(TaskId(task));
         }
+        // Task 5 is still listed, because the rest of its segment has not ended.
         assert_eq!(rows.ranges(), [range(5, 8)]);
         assert_eq!(rows.submitted(), 6);
     }

@@ -1,5 +1,6 @@
-//! Delivers outcomes to the users that watch their tasks. Each link has a window of at most
-//! `OUTCOMES_OUT_MAX` unacknowledged outcomes.
+//! Delivers outcomes to the users that watch their tasks. Each user's connection (link) has a
+//! window of at most `OUTCOMES_OUT_MAX` unacknowledged outcomes. An outcome counts as delivered
+//! once it is acknowledged.
 //!
 //! To save memory, an outcome's *streams* (stdout and stderr) may have been moved to a file called
 //! a *pack*. Such an outcome is sent after its pack is loaded.
@@ -29,7 +30,7 @@ pub(crate) struct Watchers(BTreeMap<LinkId, Watcher>);
 #[derive(Debug)]
 struct Watcher {
     person: Person,
-    /// The session of the link's last submit.
+    /// The client's session id, as given in the last submit on this link.
     session: Option<u64>,
     /// If set, the link also watches all its user's tasks from this number on, including future
     /// ones.
@@ -75,7 +76,7 @@ impl Watchers {
         self.0.get(&link).map(|watcher| &watcher.person)
     }
 
-    /// Returns the name of the person at a link, or `None` for the owner.
+    /// Returns the name of the user at `link`, or `None` for the project's owner.
     pub fn name(&self, link: LinkId) -> Option<&str> {
         self.person(link)?.name.as_deref()
     }
@@ -145,8 +146,8 @@ impl Watchers {
         };
     }
 
-    /// Makes a link watch a single task of any person. Everyone may read a task's stdout and
-    /// stderr.
+    /// Makes a link watch a single task. Unlike `watch`, this accepts anyone's task, because every
+    /// user may read a task's stdout and stderr.
     pub fn follow(&mut self, state: &DurableState, link: LinkId, task: TaskId) {
         if let Some(watcher) = self.0.get_mut(&link) {
             *watcher = Watcher {
@@ -196,9 +197,8 @@ impl Watchers {
         }
     }
 
-    /// Removes acknowledged outcomes from a user's window. Returns the tasks that were still
-    /// undelivered. Another link that watches the same tasks may already have acknowledged the
-    /// rest.
+    /// Removes acknowledged outcomes from a user's window. Returns `tasks` without the tasks that
+    /// were already delivered, for example to another link.
     pub fn acknowledge(
         &mut self,
         state: &DurableState,

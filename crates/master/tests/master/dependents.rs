@@ -21,6 +21,7 @@ fn submit_after(harness: &mut Harness, user: LinkId, dependencies: &[(u64, u64, 
         last: TaskId(*last),
         kind: kind.clone(),
     };
+    // Choose a sequence number above those of all earlier submits.
     let sequence = harness.counts().submitted + 10;
     let submit = Submit {
         session: 5,
@@ -120,6 +121,7 @@ fn a_cancelled_task_never_counts_as_succeeded() {
     submit_after(&mut harness, user, &[(1, 1, Failed)]);
     let cause = Failure::Dependency(TaskId(1));
     assert_eq!(failure_of(&harness, 3), Some(cause));
+    // The cancellation satisfies task 4's `Failed` dependency.
     assert_eq!(failure_of(&harness, 4), None);
 }
 
@@ -173,6 +175,7 @@ fn a_task_that_does_not_exist_cannot_be_waited_for() {
     let user = harness.add_user();
     submit_after(&mut harness, user, &[(1, 1, Succeeded)]);
     let frames = harness.take_frames(user);
+    // `MissingFile` is also the refusal for a missing task.
     let is_refused = |frame: &Frame| {
         matches!(
             frame,
@@ -185,7 +188,8 @@ fn a_task_that_does_not_exist_cannot_be_waited_for() {
     assert!(frames.iter().any(is_refused), "{frames:?}");
 }
 
-/// Task 1 leaves `out200` at its site, and task 2 reads that file.
+/// Task 1 writes `out200`, and task 2 reads it. The file stays at the site, like all sample files
+/// from number `SITE_OUTPUTS_FROM` on.
 #[test]
 fn uncached_intermediate_output_is_freed_and_can_be_recomputed() {
     let mut harness = Harness::new();
@@ -232,7 +236,7 @@ fn uncached_intermediate_output_is_freed_and_can_be_recomputed() {
     harness.tick();
     assert!(!is_kept(&harness, 200), "the consumed output is freed");
     assert!(is_kept(&harness, 201), "the final output is kept");
-    // A later task needs the freed output after all.
+    // Task 3 needs the freed output after all, so the master repeats task 1 as task 4.
     let freed_input = InputFile {
         name: RelPath::new("out200").expect("the path is valid"),
         file: file(200),

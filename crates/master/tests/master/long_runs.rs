@@ -47,6 +47,8 @@ fn a_short_task_moves_before_a_long_one_of_the_same_site() {
     harness.disconnect(site);
     let worker = harness.add_worker("w1", 2);
 
+    // Task 2 has just started, so it gets the minimum grace time. Task 1 has run for 600 s, so it
+    // gets 600 s.
     harness.advance(FOREMAN_GRACE);
 
     assert_eq!(
@@ -94,7 +96,7 @@ fn a_run_that_is_behind_the_checkpoint_is_cancelled() {
     harness.advance(FOREMAN_GRACE);
     let replacement = harness.take_assigned(worker)[0];
     // The worker takes no more tasks, and saves a checkpoint with 90 s of work. The site then
-    // returns with only 60 s.
+    // returns with an attempt that has run for only 60 s.
     harness.offer(worker, 0);
     harness.save(worker, replacement, 90);
 

@@ -7,8 +7,7 @@ use std::path::PathBuf;
 use muster_frontend::describe::arguments::plain_text;
 use serde_json::Value;
 
-/// Rewrites `-cTYPE` into a form that `muster` can parse, and expands `--argv` into the options in
-/// its file.
+/// Rewrites `-cTYPE` as `--clean=TYPE`, and replaces `--argv FILE` with the options in that file.
 pub fn expand_arguments(args: Vec<OsString>) -> Vec<OsString> {
     let mut expanded = Vec::new();
     let mut args = args.into_iter();

@@ -2,7 +2,7 @@
 //! jobs or nodes.
 //!
 //! This matters when the foreman itself runs in a batch job, because `sbatch` passes on its whole
-//! environment. A job that inherits `SLURM_MEM_PER_CPU` cannot start a step, and a job that
+//! environment. A job that inherits `SLURM_MEM_PER_CPU` cannot use `srun`, and a job that
 //! inherits `TMPDIR` writes to a directory that its node lacks.
 
 use std::collections::BTreeMap;
@@ -25,8 +25,8 @@ pub fn is_job_variable(name: &str) -> bool {
 
 /// Removes the current batch job's variables from a pool command's environment.
 ///
-/// `pool_variables` holds the variables saved with the pool. Nothing is removed for the command `sh
-/// -s`, because it starts a local worker inside the current job.
+/// This covers both inherited variables and `pool_variables`, which were saved with the pool.
+/// Nothing is removed for `sh -s`, the command that starts a local worker inside the current job.
 pub(super) fn remove_job_variables(
     command: &mut Command,
     line: &CommandLine,

@@ -22,7 +22,9 @@ use crate::daemon::DaemonError;
 /// batch jobs running.
 #[derive(Debug)]
 pub(crate) struct OwnPools {
+    /// Carries the foreman's answers to the keeper's requests.
     pub answers: mpsc::Sender<SiteAnswer>,
+    /// Sets how often the keeper polls, and can wake it early.
     pub pace: Arc<Pace>,
     _tasks: Tasks,
 }

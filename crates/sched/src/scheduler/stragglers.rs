@@ -1,11 +1,13 @@
-//! Finds stragglers: attempts that run much longer than others in their category. A straggler is
-//! either aborted and retried on another child (`--fast-abort`), or gets a speculative copy there.
+//! Finds stragglers: attempts that run much longer than other tasks of their category.
 //!
-//! A child is a worker or foreman. A class is a queue of tasks with equal requirements. A category
-//! is a kind of task for which run times are recorded, and may cover several classes.
+//! For example, with `--fast-abort 3` and a mean run time of 10 s, the limit is 30 s. An attempt
+//! that exceeds the limit is aborted and retried on another child (worker or foreman). With
+//! speculation, it keeps running and a copy starts on the other child. If no other child is free,
+//! the attempt's limit doubles instead.
 //!
-//! Each class lists its running attempts in `watched`, grouped by how often their time limit has
-//! been doubled. Within a group, the oldest attempt reaches its limit first.
+//! Each class (a queue of tasks with equal requirements) lists its running attempts in `watched`,
+//! grouped by how often their limit has doubled. So only the oldest attempt of each group needs to
+//! be checked.
 //!
 //! This module also combines all of the scheduler's timers in `deadline`.
 
@@ -68,6 +70,7 @@ impl Scheduler {
                 }
             }
         }
+        // Also copy the tasks that a slow site is still running or uploading.
         self.copy_overdue(&mut stragglers.speculative_copies);
         stragglers
     }
@@ -233,11 +236,11 @@ impl Scheduler {
     }
 
     fn count_abort(&mut self, key: TaskKey, child: u32) {
-        let joined = self.children.get(child).join_order;
+        let join_order = self.children.get(child).join_order;
         let aborts = self.straggler_aborts.entry(key).or_default();
         aborts.count += 1;
-        aborts.is_long |= aborts.first.is_some_and(|first| first != joined);
-        aborts.first.get_or_insert(joined);
+        aborts.is_long |= aborts.first_child.is_some_and(|first| first != join_order);
+        aborts.first_child.get_or_insert(join_order);
         if self.straggler_aborts.len() > ABORTED_TASKS_MAX {
             self.straggler_aborts.pop_first();
         }
@@ -263,11 +266,10 @@ fn allowed_run_time(class: &Class, mean: Span, doublings: u32) -> Span {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Aborts {
     count: u32,
-    /// The `join_order` of the child on which the task was first aborted, which identifies that
-    /// child.
-    first: Option<NonZeroU32>,
-    /// Whether the task was aborted on more than one child, which means that the task itself is
-    /// slow.
+    /// The child on which the task was first aborted, identified by its unique `join_order`.
+    first_child: Option<NonZeroU32>,
+    /// Whether the task was aborted on more than one child, which means that the task is simply
+    /// long.
     is_long: bool,
 }
 

@@ -39,6 +39,7 @@ struct Reader {
 type Files = Vec<(RelPath, FileRef)>;
 
 impl ReferenceChecker {
+    /// Checks the outcome of task `key`. `book` has the description and outcome of every task.
     pub(super) fn check(
         &mut self,
         book: &TaskBook,
@@ -124,8 +125,8 @@ impl ReferenceChecker {
             .entry((producer, dependency.output()?.clone()))
             .or_default();
         let ended_at = |task| Some(book.get(TaskKey { task, ..producer })?.outcome.as_ref()?.1);
-        // Restoring the master from a backup can undo a reader's outcome. The outcome's time is
-        // then missing or, if the task has finished again, different. Drop such readers.
+        // Drop the readers whose outcomes were undone by restoring the master from a backup. In
+        // `book`, such a reader has no end time, or a new end time if it has finished again.
         readers
             .retain(|earlier| earlier.task != reader && ended_at(earlier.task) == earlier.ended_at);
         let other = readers

@@ -1,4 +1,7 @@
 //! Strings with placeholders such as `{}` and `{1}`, which are expanded for each row of arguments.
+//!
+//! A row holds the arguments of one task. For example, the row `a.txt 5` expands `head -{2} {1}` to
+//! `head -5 a.txt`.
 
 use muster_proto::task::SLOT_MARK;
 
@@ -10,7 +13,7 @@ use super::sources::{ArgumentSources, Row};
 #[derive(Clone, Debug)]
 pub struct PlaceholderText {
     pub(super) pieces: Vec<Piece>,
-    /// The braces that look like placeholders but are not replaced.
+    /// The braces that look like placeholders but are kept as text, each with the reason for doubt.
     doubts: Vec<(String, Doubt)>,
 }
 
@@ -35,8 +38,8 @@ pub(super) enum Placeholder {
 /// The arguments of a row that a placeholder stands for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Position {
-    /// All arguments, up to this count. Excludes the derived values, such as formatted numbers,
-    /// that follow the arguments in a row.
+    /// `All(width)` is all arguments, which are the first `width` values of a row. Any further
+    /// values are derived from the arguments, for example formatted numbers.
     All(usize),
     /// The argument at this index.
     At(usize),
@@ -120,8 +123,9 @@ impl PlaceholderText {
         })
     }
 
-    /// Returns whether the text would show the sandbox's directory name instead of the one that the
-    /// user typed. This is so for `{//}` on its own, but `{//}/x` still names the right file.
+    /// Returns whether a directory placeholder loses the name that the user typed, because the
+    /// argument has a different directory in the sandbox. A placeholder that is followed by a
+    /// slash, as in `{//}/x`, does not count, because that path still names the right file.
     pub(super) fn loses_directory(&self, row: &Row, sandbox_row: &Row) -> bool {
         self.pieces.iter().enumerate().any(|(index, piece)| {
             let next = self.pieces.get(index + 1);

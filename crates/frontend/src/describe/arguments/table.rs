@@ -33,7 +33,8 @@ pub struct TableOptions {
 /// Where the header row is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum HeaderPlace {
-    /// Not specified. A table's header is detected, and a list has no header.
+    /// Not specified. A table's header is detected. A plain list of arguments, such as `::: a b`,
+    /// has no header.
     #[default]
     Unknown,
     /// The first entry of each list, and the first row of a table.
@@ -47,12 +48,12 @@ pub enum HeaderPlace {
 /// How cell values are interpreted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Cells {
-    /// The separator decides whether commas are decimal marks. Doubtful values are reported.
+    /// The column separator decides whether commas are decimal marks. Doubtful values are reported.
     #[default]
     BySeparator,
     /// No value is changed or reported.
     Verbatim,
-    /// Commas in numbers are decimal marks. Points and blanks in them separate thousands.
+    /// Commas in numbers are decimal marks. Points and spaces separate thousands, as in `1.234,5`.
     DecimalComma,
 }
 
