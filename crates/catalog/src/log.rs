@@ -94,8 +94,8 @@ impl Log {
         }
     }
 
-    /// Stores a snapshot of an applied state, and keeps at most `keep_count` entries before it for followers that are
-    /// slightly behind.
+    /// Stores a snapshot of an applied state, and keeps at most `keep_count` of the entries that
+    /// the snapshot covers, for followers that are slightly behind.
     pub(crate) fn compact(&mut self, snapshot: Snapshot, keep_count: u64) {
         let discard_through = snapshot.index.saturating_sub(keep_count);
         if discard_through > self.discarded_index_and_term.0 {

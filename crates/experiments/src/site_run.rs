@@ -94,6 +94,7 @@ pub async fn run(scenario: &Scenario, dir: &Path) -> io::Result<RunSummary> {
 struct Sites<'a> {
     commands: &'a BenchCommands,
     daemons: Vec<BenchDaemon>,
+    /// The shell script that emulates a batch system, if a pool needs it.
     queue_script: Option<PathBuf>,
 }
 
@@ -239,6 +240,8 @@ fn output_of(command: &mut Command) -> io::Result<Vec<u8>> {
     }
 }
 
+/// Waits until the master's event log shows that its foremen and workers offer at least
+/// `min_slots` task slots in total.
 async fn await_slots(log: &Path, min_slots: u32) -> io::Result<()> {
     for _ in 0..START_POLLS_MAX {
         let mut by_child = std::collections::BTreeMap::new();

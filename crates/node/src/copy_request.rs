@@ -20,7 +20,7 @@ use serde::de::DeserializeOwned;
 pub enum CopyRequestError {
     #[error("the master cannot be reached: {0}")]
     Unreachable(DialError),
-    /// The master does not support replication links.
+    /// The master runs an earlier release, which does not support these requests.
     #[error("the master runs an earlier release without standbys and backups; upgrade the master")]
     EarlierRelease,
     #[error("the master refuses: {0}")]

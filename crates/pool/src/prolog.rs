@@ -11,8 +11,8 @@ const FAILURE_PREFIX: &str = "the prolog failed: ";
 /// Returns shell code that re-executes the script at `path` in a bash login shell, if the node has
 /// bash. This is needed because `module` and `conda` are only defined in login shells.
 ///
-/// The second execution gets the arguments `--login PATH DIRECTORY`. It puts the original `PATH`
-/// first and returns to the original directory.
+/// The second execution gets the arguments `--login PATH DIRECTORY`. Because the login profile may
+/// change both values, the script then prepends the original `PATH` and returns to `DIRECTORY`.
 pub(crate) fn login_lines(path: &str) -> String {
     format!(
         r#"if [ "${{1-}}" = --login ]; then
@@ -31,7 +31,6 @@ pub(crate) fn prolog_lines(definition: &Definition, prolog: &str) -> String {
     // `plain_sh_code` runs the prolog on nodes without bash. Other nodes use `prolog.bash`.
     let (on_failure, plain_sh_code) = if definition.checks_prolog {
         // `set -e` exits at the first failed command, and the `EXIT` trap reports the failure.
-
         (
             "exit 1",
             "trap 'muster_failed \"$muster_prolog\" $?' EXIT\nset -e\neval \"$muster_prolog\n:\"\nset +e\ntrap - EXIT\n",
@@ -58,7 +57,8 @@ if [ "${{1-}}" = --login ]; then
 
 /// Returns the prolog's statements that have no error handling of their own (`||` or a condition),
 /// one per line and with normalised whitespace. For example, `a; b || true` gives `a`.
-/// `prolog.bash` reads this list from `$muster_checked`.
+/// `prolog.bash` gets this list as `$muster_checked`, and uses it to decide whether to report a
+/// failed command.
 fn unguarded_statements(prolog: &str) -> String {
     let is_condition = |statement: &str| {
         matches!(

@@ -310,7 +310,8 @@ struct Renewal {
 }
 
 impl Renewal {
-    /// Starts the thread. Without it, other hosts may take the directory after [`STALE_AFTER`].
+    /// Starts the thread. Returns `None` if that fails, in which case other hosts may take over
+    /// the directory after [`STALE_AFTER`].
     fn start(file: Arc<File>) -> Option<Renewal> {
         let should_stop = Arc::new(AtomicBool::new(false));
         let stop_flag = Arc::clone(&should_stop);
@@ -430,6 +431,7 @@ mod tests {
         write_leftover_lock(dir.path(), &text, Duration::ZERO);
         let mut file = File::open(dir.path().join(LOCK_FILE)).unwrap();
         let recorded = RecordedHolder::read(&mut file).unwrap();
+        // Without `flock`, the live PID counts. A successful `flock` shows that the holder is gone.
         assert!(recorded.may_be_alive(&this_host, false, &file));
         assert!(!recorded.may_be_alive(&this_host, true, &file));
     }

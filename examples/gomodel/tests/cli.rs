@@ -9,11 +9,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
+/// The native (folded) structure of ubiquitin, the protein that the tests simulate.
 const NATIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/data/ubiquitin-ca.pdb");
 
 #[test]
 fn chained_runs_are_reproducible() {
     let folder = TestDir::new("chain");
+    // Run the same chain of two steps twice, as `a` and as `b`. Chain `a` writes the states `a1`
+    // and `a2`, and its last output goes to `a.json`.
     for name in ["a", "b"] {
         let first = folder.step(&["--out", &format!("{name}1"), "--temperature", "0.8"]);
         assert!(first.status.success(), "{}", stderr_of(&first));

@@ -16,8 +16,8 @@ use crate::step::Step;
 /// The service name of a catalog replica.
 pub const CATALOG_SERVICE: &str = "muster-catalog";
 
-/// Saves `address` as the account's default catalog, unless it already has one. Running masters
-/// without a catalog are restarted so that they register.
+/// Saves `address` as the account's default catalog, unless the account already has one. Running
+/// masters without a catalog are restarted so that they register with the new catalog.
 pub fn adopt(manager: Manager, address: &str) -> Result<Vec<Step>, CommandError> {
     let (Ok(address), None) = (address.parse(), joined::catalog(None)) else {
         return Ok(Vec::new());
@@ -27,12 +27,12 @@ pub fn adopt(manager: Manager, address: &str) -> Result<Vec<Step>, CommandError>
     for master in definition::of_current_keys()? {
         let runs_here = matches!(master.location()?, ServiceLocation::Process(_));
         if master.name().starts_with(MASTER_PREFIX) && runs_here && !master.names_catalog() {
-            let address = master.last_address();
+            let address_before_restart = master.last_address();
             // Replacing a service with itself restarts it.
             manager.replace(&master, &master)?.wait_until_ready()?;
             // If the master's port has changed, restart the foreman too. The foreman knows only the
             // old port, so it cannot learn about the catalog from the master.
-            if master.last_address() != address
+            if master.last_address() != address_before_restart
                 && let Some(foreman) =
                     super::find_here(&super::foreman_name(&master.name()[MASTER_PREFIX.len()..]))?
             {

@@ -15,8 +15,8 @@ use rustix::fs::{FileType, Mode, OFlags};
 
 use super::{Access, Restriction};
 
-/// The Landlock ABI version that defines which rights are restricted, if the kernel supports them.
-/// Later versions add rights for devices and sockets.
+/// The file system rights of this Landlock ABI version are restricted, as far as the kernel
+/// supports them. The device and socket rights of later versions stay unrestricted.
 const LANDLOCK_ABI: ABI = ABI::V3;
 
 pub(super) fn is_available() -> bool {

@@ -28,7 +28,7 @@ struct Case {
     /// The names and contents of the expected outputs.
     collected: Vec<(&'static str, &'static str)>,
     missing: Vec<(String, MissingReason)>,
-    /// Names that match a declaration but are dropped, because they are not regular sandbox files.
+    /// Names that match `outputs` but must be dropped, because they are not regular sandbox files.
     dropped: Vec<&'static str>,
 }
 
@@ -91,7 +91,8 @@ impl Case {
     }
 }
 
-/// A test `World` with a protected tree and a running supervisor.
+/// A test `World` with a protected tree and a supervisor, the process that runs the tasks of one
+/// slot.
 struct Fixture {
     world: World,
     protected: ProtectedTree,
@@ -208,8 +209,8 @@ impl Fixture {
             .file
             .expect("long stdout is saved in the store");
         let stdout = String::from_utf8(self.world.contents(stdout_digest)).expect("text");
-        // Expect the contents of both inputs, the sandbox's listing and mode, the slot directory's
-        // listing, and 400 lines of filler.
+        // Expect the contents of both inputs, the sandbox's listing and mode, the listing of the
+        // sandbox's parent (the slot directory), and 400 lines of filler.
         let slot_listing = "box\nerr\nout\ntmp\n";
         let expected = format!(
             "{SMALL_CONTENTS}{}in\nlarge\n700\n{slot_listing}{}",
@@ -330,6 +331,7 @@ fn outputs_beyond_the_limit_fail_the_run() {
     let world = World::new("bytes");
     let mut supervisor = world.supervisor(0);
     let mut run = with_outputs(sh("echo 12345 > a; echo 12345 > b"), &["a", "b"]);
+    // Each of the two outputs has 6 bytes.
     run.output_bytes_max = 12;
     assert_eq!(supervisor.run(&run).outputs.len(), 2);
     run.output_bytes_max = 11;

@@ -1,8 +1,11 @@
-//! Records tasks with the fingerprints of their inputs, just before they are submitted. A
-//! *position* is an index into the command's list of tasks (the `Ensemble`).
+//! Writes tasks to their run's record just before they are submitted, together with fingerprints
+//! of their input files. A later resume compares the fingerprints to find changed inputs.
 //!
 //! A fingerprint is taken before its file is uploaded. If the file changes in between, the next
 //! resume repeats the task, which is unnecessary but safe.
+//!
+//! A task's *position* is its index in the command's list of tasks (the `Ensemble`). Its *number*
+//! is its original row number, which stays the same if rows are selected or shuffled.
 
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
@@ -24,7 +27,9 @@ use crate::records::{dirs, snapshots};
 #[derive(Debug)]
 pub(crate) struct PlanRecorder {
     writer: RecordWriter,
+    /// The run, and whether this is its original submit or a retry.
     part: RunPart,
+    /// Computes each task's identity, a digest by which later runs recognise the task.
     identities: TaskIdentities,
     fingerprinter: TaskVersions,
     output_dir: PlaceholderText,
@@ -32,9 +37,8 @@ pub(crate) struct PlanRecorder {
     shared: Option<FileSet>,
     /// The fingerprints of the input directories whose listings are already in the record.
     recorded_directories: HashSet<u64>,
-    /// For a retry, the tasks as first submitted. A retry reuses their identities, the digests that
-    /// match tasks across runs. Recomputing an identity could change it, because the environment
-    /// variables may differ.
+    /// For a retry, the tasks as first submitted, by number. A retry reuses their identities,
+    /// because an identity depends on environment variables that may have changed since then.
     originals: HashMap<u64, PlannedTask>,
     /// The position after the last recorded task.
     pub(super) next_position: u64,
@@ -80,7 +84,7 @@ impl PlanRecorder {
         self.shared = Some(self.fingerprinter.read(ensemble, None));
     }
 
-    /// Fingerprints the per-task files of the tasks at positions `positions`.
+    /// Fingerprints the per-task files of the tasks at `positions`.
     pub(crate) fn read(
         &mut self,
         ensemble: &Ensemble,
@@ -94,8 +98,8 @@ impl PlanRecorder {
         positions.into_iter().zip(sets).collect()
     }
 
-    /// Records the tasks in `task_files`. Call this after their inputs in site storage have been looked
-    /// up.
+    /// Records the tasks in `task_files`. If some inputs are stored at remote sites, query the
+    /// sites first, because those inputs' fingerprints come from the answers.
     pub(crate) fn write(
         &mut self,
         ensemble: &Ensemble,
@@ -139,7 +143,7 @@ impl PlanRecorder {
         self.writer.add(&entries)
     }
 
-    /// Records that the tasks at positions `positions` were not submitted after all.
+    /// Records that the tasks at `positions` were not submitted after all.
     pub(super) fn withdraw(
         &mut self,
         ensemble: &Ensemble,

@@ -52,7 +52,8 @@ impl Start {
             }
             None => Epoch(state.epoch.0.saturating_add(1)),
         };
-        // A state found at a new location may be a copy, unless this master is a promoted standby.
+        // A state found at a new location may be an outdated copy. A promoted standby is an
+        // exception, because its journal is known to have every acknowledged record.
         let has_moved = !config.is_promoted
             && state
                 .starts
@@ -70,7 +71,8 @@ impl Start {
             )
         } else {
             // Skip some template numbers even on a plain restart. The master cannot tell a restart
-            // from a file system that was rolled back to an older state.
+            // from a file system that was rolled back, in which case the next numbers may already
+            // have been used.
             (0, rng.below(1 << 16))
         };
         let mut templates = TemplateNumbers(state.template_count);
@@ -101,7 +103,8 @@ impl Start {
         true
     }
 
-    /// Tells a new child which process of the master this is.
+    /// Tells a new child if the master has started from a copied state. Also tells a foreman this
+    /// process's random number.
     pub fn announce(
         &self,
         now: Time,
@@ -162,8 +165,8 @@ impl Start {
 }
 
 /// Returns the epoch for a take-over: the seconds since 2020, so that a later take-over from the
-/// same copy gets a higher epoch. Falls back to a fixed increment if the clock is behind `replaced_epoch`
-/// or implausibly far ahead.
+/// same copy gets a higher epoch. If that number does not exceed `replaced_epoch`, or is
+/// implausibly large, returns `replaced_epoch` plus a fixed increment.
 fn take_over_epoch(replaced_epoch: Epoch, wall_ms: u64) -> Epoch {
     let seconds = (wall_ms / 1_000).saturating_sub(YEAR_2020_S);
     let clock_epoch = u32::try_from(seconds).ok().map(Epoch);
@@ -172,7 +175,7 @@ fn take_over_epoch(replaced_epoch: Epoch, wall_ms: u64) -> Epoch {
 }
 
 /// Draws how many task numbers to skip when starting on a copied state: one to five million, and
-/// fewer as the numbers run out. The next task number ends in 001.
+/// fewer as the numbers run out. The count is rounded up so that the next task number ends in 001.
 fn draw_skipped_tasks(last_used: u64, rng: &mut Rng) -> u64 {
     let numbers_left = TASK_NUMBER_MAX.saturating_sub(last_used);
     let skipped = SKIPPED_TASKS_MIN + rng.between(0, numbers_left / 512);

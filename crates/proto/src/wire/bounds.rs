@@ -1,7 +1,8 @@
 //! Checks decoded frames against their limits.
 //!
 //! A frame's length already bounds what decoding allocates. These checks also bound the work that a
-//! state machine does for one frame.
+//! state machine does for one frame. Sizes are checked with a value's `weight`, which is an upper
+//! bound on its encoded size in bytes.
 
 use crate::limits::{
     BATCH_MAX, BODY_BYTES_MAX, BUSIEST_MAX, ENVIRONMENT_MAX, EXCLUDED_BYTES_MAX, EXCLUDED_MAX,
@@ -170,12 +171,12 @@ impl Bounded for StatusReply {
             .chain(self.pool_notes.iter());
         let links = self.links.iter().map(|link| &link.peer);
         let sites = self.sites.iter().map(|site| &site.peer);
-        let links = links.chain(sites).all(Bounded::within);
+        let are_peers_valid = links.chain(sites).all(Bounded::within);
         let site_caches = self.sites.iter().map(|site| &site.cache);
         let mut caches = site_caches.chain([&*self.cache]);
         // The number of links is not checked, because a foreman may have more than `BATCH_MAX`. The
         // frame's length bounds it.
-        links
+        are_peers_valid
             && self.people.len() <= crate::limits::PEOPLE_LISTED_MAX
             && self.people.iter().all(|person| is_name(&person.name))
             && self.notes.iter().all(Bounded::within)
@@ -216,8 +217,7 @@ impl Bounded for Offer {
             && self.reserve.as_deref().is_none_or(Bounded::within)
             && self.sites.iter().all(|site| is_name(site))
             && self.protection.len() <= Protection::COUNT
-            // `within_offer` keeps only as many workers as the size limit allows, so it must keep
-            // them all.
+            // `within_offer` truncates a list to its size limit. A valid list loses no entries.
             && crate::features::within_offer(&self.featured).count() == self.featured.len()
             && crate::counted::are_within(&self.counted)
             && self.shapes.is_sorted_by(|(a, _), (b, _)| a < b)
@@ -252,11 +252,13 @@ impl Bounded for Submit {
                 && group.keys.len() == if has_keys { group.tasks.len() } else { 0 }
         };
         let mut tasks = self.templates().flat_map(|(_, tasks)| tasks);
-        // `rows` (the tasks' positions in the user's parameter table) and `amends` (the existing
-        // tasks that they change) are optional, but must cover every task if present.
+        // `rows` (the tasks' positions in the user's parameter table) and `amends` (the failed
+        // tasks that get new inputs) are optional, but must cover every task if present.
         //
-        // A frame lists its tasks either in `tasks` or in `groups`, and only the first form may
-        // carry the client's note in `begins`. Only the master may set a task's `progress`.
+        // A frame lists its tasks either in `tasks` or in `groups`, and cannot combine `groups`
+        // with `begins` (a note that the client sends when it begins a submit).
+        //
+        // Only the master may set a task's `progress`.
         (self.rows.is_empty() || rows == self.tasks.len() as u64)
             && self.rows.iter().all(is_valid_row_range)
             && (self.amends.is_empty() || self.amends.len() == self.tasks.len())
@@ -286,13 +288,13 @@ impl Submit {
 
 impl Bounded for Template {
     fn within(&self) -> bool {
-        let text = |text: &String| text.len() <= TEXT_BYTES_MAX && !text.contains('\0');
+        let is_text = |text: &String| text.len() <= TEXT_BYTES_MAX && !text.contains('\0');
         self.command.argv().is_none_or(|argv| !argv.is_empty())
             && self.in_place.as_ref().is_none_or(Bounded::within)
             // Standard input, output and error.
             && self.streams.len() <= 3
             && self.streams.iter().all(|path| path.len() <= PATH_BYTES_MAX)
-            && self.features.iter().all(text)
+            && self.features.iter().all(is_text)
             && are_excluded_names(&self.excluded)
             && self.counted.is_within()
             && is_gpu_share(self.gpu_share_milli, &self.resources)
@@ -300,16 +302,18 @@ impl Bounded for Template {
             && self
                 .batch_job
                 .iter()
-                .all(|job| job.len() <= BATCH_JOB_BYTES_MAX && text(job))
+                .all(|job| job.len() <= BATCH_JOB_BYTES_MAX && is_text(job))
             && self.output_dir.as_deref().is_none_or(Bounded::within)
-            && self.direct_dir.iter().all(text)
-            && self.excluded_paths.iter().all(text)
+            && self.direct_dir.iter().all(is_text)
+            && self.excluded_paths.iter().all(is_text)
             && self.weight() <= TASK_BYTES_MAX
             && self.environment.len() <= ENVIRONMENT_MAX
             && self
                 .environment
                 .iter()
-                .all(|(name, value)| text(name) && text(value) && is_valid_variable_name(name))
+                .all(|(name, value)| {
+                    is_text(name) && is_text(value) && is_valid_variable_name(name)
+                })
             && files_within(self.files(), &self.outputs)
             && self.policy.preferred.len() <= PREFERRED_MAX
             && self
@@ -328,7 +332,8 @@ pub(super) fn are_excluded_names(names: &[String]) -> bool {
         && names.iter().all(|name| is_line(name, HOST_BYTES_MAX))
 }
 
-/// Whether `milli` is 0, or a fraction of the request's single GPU.
+/// Whether `milli`, a share in thousandths of a GPU, is valid. A share other than 0 must be less
+/// than a whole GPU, and `resources` must then request exactly one GPU.
 pub(super) fn is_gpu_share(milli: u32, resources: &crate::Resources) -> bool {
     milli == 0 || milli < crate::fit::WHOLE_GPU && resources.gpus == 1
 }

@@ -28,7 +28,7 @@ features! {
     BackOff,
     /// A run reaches its time limit.
     TimeLimit,
-    /// A failed attempt uses up one of the task's retries.
+    /// A failed attempt uses up one of the task's automatic retries.
     Retries,
     /// A run gets more memory after an earlier attempt ran out of memory.
     SecondTry,
@@ -36,7 +36,7 @@ features! {
     LaterProcessor,
     /// A first attempt's resource request is derived from the measured usage of similar tasks.
     Allocation,
-    /// A run requires a worker label that some worker lacks.
+    /// A run requires a feature (here, a label on workers) that not all workers have.
     WorkerFeature,
     /// A run uses units of a custom resource that its worker provides.
     WorkerResource,
@@ -50,7 +50,7 @@ features! {
     Server,
     /// A run executes in the user's directory.
     InPlace,
-    /// A run is a batch job.
+    /// The task was submitted through Muster's `sbatch` emulation.
     BatchJob,
     /// A run belongs to an invited submitter.
     Invited,
@@ -80,16 +80,15 @@ features! {
     Priority,
     /// The task is cancelled.
     Cancel,
-    /// The task is rerun with `retry`.
+    /// The user reruns the task with `muster retry`.
     Retry,
     /// The task is retried with corrected inputs.
     Correction,
-    /// The task is leased while its master gives no work to some other site or worker, because of a
-    /// drain request.
+    /// The task is leased while another site or worker is being drained (gets no new work).
     Drain,
     /// A run is ended by `site stop --now`.
     SiteStop,
-    /// A site returns the task because of a rule other than a stop.
+    /// A site's rules make it return the task to the master. `SiteStop` does not count here.
     SiteRules,
     /// The worker of a run gets SIGTERM.
     LeavingWorker,
@@ -134,7 +133,7 @@ pub struct Coverage {
 /// Where two features must occur together for their pair to count as reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
-    /// In the same simulation.
+    /// In the same world (one simulation).
     World,
     /// On one task, its retries and its recomputations.
     Task,

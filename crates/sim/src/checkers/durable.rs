@@ -1,6 +1,6 @@
-//! Checks that nothing is acknowledged before it is durable. This covers a master's submit replies
-//! (guarantee M1) and outcomes (guarantee M3), and a foreman's acknowledgements of results
-//! (guarantee F1).
+//! Checks that nothing is acknowledged before it is durable. This covers three guarantees from
+//! `docs/reference/guarantees.md`: a master's submit replies (M1), the outcomes that it sends (M3),
+//! and a foreman's acknowledgements of results (F1).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,16 +13,16 @@ use muster_proto::{AttemptId, Span, TaskId, TaskKey};
 use crate::actor::{ActorId, Observation};
 use crate::checkers::{Facts, Findings};
 
-/// The results that foremen have made durable.
+/// Tracks the results and checkpoints that foremen have made durable. A checkpoint's progress is
+/// measured by the run time that it preserves.
 #[derive(Debug, Default)]
 pub struct DurabilityChecker {
     durable_results: BTreeSet<(ActorId, AttemptId)>,
-    /// How much run time each attempt's last durable checkpoint covers, keyed by `(foreman,
-    /// attempt)`. Has entries only for the foreman's *reserve*: the attempts that it may start or
-    /// restart without its master.
+    /// The progress of the last durable checkpoint, keyed by `(foreman, attempt)`. Has entries only
+    /// for the foreman's *reserve*: the attempts that it may start or restart without its master.
     durable_checkpoints: BTreeMap<(ActorId, AttemptId), Span>,
-    /// When a child reports an interrupted attempt, how much run time its checkpoint covers. Keyed
-    /// by `(foreman, child, attempt)`.
+    /// The progress that a foreman's child, such as a worker, has reported for an interrupted
+    /// attempt. Keyed by `(foreman, child, attempt)`.
     reported_checkpoints: BTreeMap<(ActorId, ActorId, AttemptId), Span>,
 }
 

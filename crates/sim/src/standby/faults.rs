@@ -7,7 +7,8 @@ use muster_proto::{Span, Time};
 
 use super::network::{CATALOG, HOSTS};
 
-/// The process that a fault affects. Roles are resolved when the fault is injected.
+/// The process that a fault affects. `Primary` and `Standby` mean whichever master has that role
+/// when the fault is injected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Target {
     Primary,
@@ -15,6 +16,7 @@ pub(super) enum Target {
     Host(usize),
 }
 
+/// A fault to inject. The `Span` is its duration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fault {
     /// The process is killed, and starts again after this time.

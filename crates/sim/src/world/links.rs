@@ -22,9 +22,9 @@ use crate::world::{Codec, Mutant, ScheduledEvent, World};
 /// How an endpoint closes its connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CloseMode {
-    /// Without notice: the other end times out.
+    /// Sends no `Closed` packet. If the other end is still open, it times out.
     Silent,
-    /// With notice to the other end, if the direction is not cut.
+    /// Sends a `Closed` packet to the other end, unless that direction is cut.
     Notify,
 }
 
@@ -308,6 +308,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             self.grow_disk(to, &frame);
         }
         self.charge_frame(to, &frame);
+        // A mutant (a deliberately injected bug) may change or drop the frame.
         if let Some(frame) = self.mutate_frame(to, link, frame) {
             self.handle_input(to, Input::Frame { link, frame });
         }
@@ -415,7 +416,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         // Each idle timer carries the generation in which it was started. Incrementing the
         // generation therefore cancels earlier timers.
         end.silence_generation += 1;
-        let silence_no = end.silence_generation;
+        let generation = end.silence_generation;
         if is_now_silent {
             // Keep-alive packets are not simulated, so draw how long ago the last one arrived.
             let since_last_packet = Span(self.rng.below(KEEP_ALIVE_INTERVAL.0));
@@ -425,7 +426,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 ScheduledEvent::IdleTimeout {
                     conn,
                     side,
-                    silence_no,
+                    silence_no: generation,
                 },
             );
         }

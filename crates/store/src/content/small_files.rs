@@ -87,6 +87,7 @@ impl ContentStore {
     /// Fails if a segment cannot be read.
     pub fn read_small(&self, digest: Digest) -> io::Result<Option<Vec<u8>>> {
         let Some(segments) = &self.segments else {
+            // This process is not the store's owner, so it has not loaded the segments.
             return lock(&self.slot_files).read(&self.root, digest);
         };
         Ok(match segments.read(digest)? {

@@ -166,6 +166,7 @@ fn a_file_that_changes_while_it_is_read_is_not_stored() {
                 .set_modified(std::time::UNIX_EPOCH)
                 .unwrap()
         },
+        // The replacement has the same contents and timestamp, but a different inode.
         |file| fs::rename(write_replacement(file), file).unwrap(),
     ];
     for change in changes {
@@ -209,6 +210,8 @@ fn file_replaced_during_adopt_is_moved_back() {
     let file = fixture.file("output", b"hashed");
     let mut source = SourceFile::open(&file, OFlags::NOFOLLOW).unwrap();
     let hashed = source.hash().unwrap();
+    // `adopt` hashes a file, moves it to the temporary directory, and publishes it. This test
+    // performs these steps itself, and replaces the file before the move.
     fs::rename(write_replacement(&file), &file).unwrap();
     let temp = random_path(&fixture.store.temp_dir()).expect("the system gives random bytes");
     fs::rename(&file, &temp).unwrap();
@@ -216,6 +219,7 @@ fn file_replaced_during_adopt_is_moved_back() {
         fixture.store.publish_moved(source, temp, &hashed),
         Err(ContentError::Changed { .. })
     ));
+    // The replacement, whose contents are "before", is back at the original path.
     assert_eq!(fs::read(&file).unwrap(), b"before");
     assert_eq!(fixture.list_objects(), []);
     fixture.assert_no_temp_files();
@@ -239,6 +243,7 @@ fn full_disk_time_is_shared_between_store_handles() {
     assert!(!other.was_full_since(0).unwrap());
     fixture.store.note_error(&rustix::io::Errno::NOSPC.into());
     let day_ms = 24 * 3_600 * 1_000;
+    // Read the current time from a new file's timestamp.
     let metadata = fs::metadata(fixture.file("new", b"")).unwrap();
     let now_ms = metadata.mtime() as u64 * 1_000;
     assert!(other.was_full_since(now_ms - day_ms).unwrap());
@@ -382,8 +387,8 @@ fn modified_object_is_verified_again_before_linking() {
     };
     for usage in [FileUse::Data, FileUse::Program] {
         checkout(&format!("{usage:?}-first"), usage).unwrap();
-        // With an old timestamp, the second checkout hashes the file again, and the third relies on
-        // that result.
+        // The changed timestamp makes the second checkout verify the file again. The third checkout
+        // reuses that result. The fourth must not reuse it, because the file is overwritten first.
         backdate(usage);
         checkout(&format!("{usage:?}-second"), usage).unwrap();
         checkout(&format!("{usage:?}-third"), usage).unwrap();

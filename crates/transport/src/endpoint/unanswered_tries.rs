@@ -10,15 +10,16 @@ use muster_proto::{Peer, Role};
 
 /// The delay before also trying TCP, for an address that has never answered.
 const FIRST_TCP_DELAY: Duration = Duration::from_millis(200);
-/// After a TCP tunnel has opened, UDP is probed once more. The wait for the answer is this time
-/// plus the time that the tunnel took to open.
+/// After a TCP tunnel has opened, UDP is probed once more. The probe times out after
+/// `UDP_PROBE_TIME` plus the time that the tunnel took to open.
 pub(super) const UDP_PROBE_TIME: Duration = Duration::from_millis(100);
 /// Number of failed attempts before TCP is tried for an address that has answered over UDP before.
 ///
 /// If such a peer stops answering, it is more likely to be restarting than to be behind a new
 /// firewall. Trying TCP at once would only make thousands of workers dial it twice.
 const FAILURES_BEFORE_TCP: u32 = 3;
-/// The delay before also trying TCP, for an address that has answered over UDP before.
+/// The delay before also trying TCP, for an address that has answered over UDP before, but has
+/// since failed `FAILURES_BEFORE_TCP` times.
 pub(crate) const TCP_DELAY: Duration = Duration::from_secs(1);
 /// The delay before also trying TCP, for an address that was last reached over TCP.
 pub(super) const KNOWN_TCP_DELAY: Duration = Duration::from_millis(50);
@@ -43,7 +44,7 @@ pub(super) fn dial_history(peer: &Peer) -> Arc<DialHistory> {
 }
 
 /// The number of failed attempts since each address last answered. An address that was last reached
-/// over TCP has the count [`u32::MAX`].
+/// over TCP has the marker [`u32::MAX`] instead. An address that has never answered has no entry.
 #[derive(Debug, Default)]
 pub(super) struct DialHistory(Mutex<BTreeMap<SocketAddr, u32>>);
 

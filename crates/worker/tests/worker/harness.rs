@@ -1,5 +1,8 @@
 //! A test harness: gives a worker inputs, collects its effects, and checks its invariants after
 //! every step.
+//!
+//! The test plays both the worker's parent and its task runner. The parent assigns *attempts* at
+//! tasks, and the worker asks the task runner to start a *run* for each attempt.
 
 use std::sync::Arc;
 
@@ -18,7 +21,7 @@ pub use muster_testkit::samples::{MASTER, TaskAttempt, attempt_no, digest, first
 /// An attempt that ran, and its result.
 pub type FinishedAttempt = (TaskAttempt, Result<(), Failure>);
 
-/// A run that was started, the run that it is queued behind, and its attempt.
+/// A start request to the task runner: `(new run, run to wait for, the new run's attempt)`.
 pub type StartedRun = (RunId, Option<RunId>, TaskAttempt);
 
 pub struct Harness {
@@ -87,6 +90,7 @@ impl Harness {
             match effect {
                 Output::Record(never) => match never {},
                 Output::Send { link, frame, .. } => {
+                    // Check that the frame can be encoded.
                     frame.encode(&mut Vec::new());
                     self.sent.push((link, frame));
                 }
@@ -230,7 +234,7 @@ impl Harness {
             .collect()
     }
 
-    /// Takes the runs that were started, with the runs that they are queued behind.
+    /// Like `take_started`, but also returns the run that each new run must wait for, if any.
     pub fn take_started_or_queued(&mut self) -> Vec<StartedRun> {
         let starts = std::mem::take(&mut self.starts);
         let to_started_run = |start: StartRun| {

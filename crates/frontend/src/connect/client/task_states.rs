@@ -58,9 +58,10 @@ impl Client {
         self.identity.with_numbering(parts).unwrap_or_default()
     }
 
-    /// Makes all later calls fail if the master loses any of `tasks`. This is automatic for
-    /// submitted and watched tasks.
+    /// Makes all later calls fail if the master loses any of `tasks`, for example because it is
+    /// restored from a backup. This is automatic for submitted and watched tasks.
     pub fn rely_on(&self, tasks: &TaskSet) {
+        // The last range is enough, because only the highest task number is recorded.
         self.identity
             .record_used_tasks(tasks.ranges().next_back().as_slice());
     }
@@ -185,6 +186,7 @@ impl Client {
         tasks: &[TaskId],
     ) -> Result<TaskSet, ClientError> {
         let mut foreign_tasks = TaskSet::default();
+        // `stores_submits` serves as the version check: it is true only for the later masters.
         if self.user.role != Role::User || self.stores_submits() {
             return Ok(foreign_tasks);
         }
@@ -220,6 +222,7 @@ impl Client {
         {
             return Ok(info);
         }
+        // An older master does not support `DescribeQueue`, so derive the answer from its status.
         let status = self.status().await?;
         let numbering = self.identity.note_status(&status);
         Ok(QueueInfo {
@@ -249,5 +252,5 @@ fn known_state(state: TaskState) -> KnownState {
     }
 }
 
-/// Maximum number of concurrent task history requests.
+/// Maximum number of concurrent `Explain` requests.
 const EXPLAINS_AT_ONCE_MAX: usize = 64;

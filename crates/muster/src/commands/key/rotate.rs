@@ -52,6 +52,8 @@ pub fn rotate(args: &RotateArgs) -> Result<ExitCode, CommandError> {
     })
 }
 
+/// Lists the members that would lose access, and returns whether to finish the rotation anyway.
+/// Without a terminal to ask on, the answer is yes.
 fn confirm_finish(authority: &Authority, is_confirmed: bool) -> Result<bool, CommandError> {
     let mut unrenewed_members = authority.members()?;
     unrenewed_members.retain(|member| {

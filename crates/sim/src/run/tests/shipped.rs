@@ -1,4 +1,6 @@
 //! Checks that each built-in scenario produces the results that its description states.
+//!
+//! The last argument of `assert_near` is the relative tolerance.
 
 use super::*;
 use crate::scenario::shipped;
@@ -132,6 +134,8 @@ fn replica_exchange_matches_description() {
     }
 }
 
+/// The expected values describe one month of protein folding on a real campus grid. The scenario's
+/// description names their source.
 #[test]
 fn the_published_figures_of_a_month_are_reproduced() {
     let scenario = Scenario::load(shipped("folding-at-work").unwrap(), &[], &mut |_| {
