@@ -57,7 +57,8 @@ impl Victim {
         }
     }
 
-    /// Creates a replica that waits to be added to the catalog.
+    /// Creates a replica that waits to be added to the catalog. The peers and log entries for the
+    /// forged messages come from host 0.
     fn joiner(world: &mut CatalogWorld, seed: u64) -> Self {
         let mut victim = Self::take_from(world, 0);
         let config = Config {
@@ -154,6 +155,7 @@ struct MessageGenerator<'a> {
 }
 
 impl MessageGenerator<'_> {
+    /// Returns the authenticated sender and its message, which may claim to be from another node.
     fn message(&mut self) -> (NodeId, Message) {
         let authenticated_sender = self.node();
         let is_honest = self.rng.permille(950);
@@ -308,7 +310,8 @@ impl MessageGenerator<'_> {
         }
     }
 
-    /// Draws a read id: empty, too long, or well-formed (node id, `process_run`, counter).
+    /// Draws a message's `context`, which identifies a read request. It is empty, too long, or
+    /// well-formed (node id, `process_run`, counter).
     fn context(&mut self) -> Vec<u8> {
         let owner = self.node().0;
         match self.rng.below(4) {

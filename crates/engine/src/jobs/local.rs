@@ -1,4 +1,5 @@
-//! Runs jobs as local processes in the user's directory.
+//! Runs a workflow's jobs as local processes, in the user's directory or in a temporary sandbox
+//! inside it.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Seek};
@@ -57,7 +58,7 @@ impl LocalJobs {
             let (sender, receiver) = mpsc::channel::<RunningJob>();
             let mut streams = [stdout.try_clone()?, stderr.try_clone()?];
             let (events, clock) = (events.clone(), clock);
-            let wait = move || {
+            let wait_for_jobs = move || {
                 for job in receiver {
                     let end = wait(job, &clock, &mut streams);
                     if events.send(WorkflowJobEvent::Ended(end)).is_err() {
@@ -66,7 +67,7 @@ impl LocalJobs {
                 }
             };
             let thread = thread::Builder::new().name("job".to_owned());
-            thread.spawn(wait)?;
+            thread.spawn(wait_for_jobs)?;
             Ok(Slot {
                 job_sender: sender,
                 stdout,

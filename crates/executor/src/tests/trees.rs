@@ -85,24 +85,25 @@ fn tree_is_unpacked_per_worker_with_overlay_and_per_slot_without() {
     for confinement in all_confinements() {
         let world = World::confined(&format!("trees-once-{confinement:?}"), confinement);
         let mut supervisors = [0, 1].map(|slot| world.supervisor(slot));
+        // The task prints a file's inode and ctime, which identify the unpacked copy, and then the
+        // number of overlay mounts.
         let mut run =
             sh("stat -c '%i %.Z' data/a/f1; grep -c '^muster .* overlay ' /proc/self/mounts");
         run.inputs = directory_inputs(&world, TREE_PADDING);
 
         let stdout = [0, 1, 0, 1].map(|slot| text(&supervisors[slot].run(&run).stdout).to_owned());
 
-        // Each task prints a file's inode and ctime, which identify the unpacked copy, and then the
-        // number of overlay mounts. Each slot must see the same copy in both of its runs. The two
-        // slots must share a copy if and only if there is an overlay.
         let has_overlay = stdout[0].ends_with("\n1\n");
         if confinement != Confinement::Subreaper && !has_overlay {
             muster_testkit::skip("layer", "no overlay can be mounted here");
         }
+        // Each slot sees the same copy in both of its runs.
         assert_eq!(
             [&stdout[0], &stdout[1]],
             [&stdout[2], &stdout[3]],
             "{confinement:?}"
         );
+        // The two slots share a copy if and only if there is an overlay.
         assert_eq!(
             stdout[0] == stdout[1],
             has_overlay,
@@ -126,6 +127,7 @@ fn only_added_data_counts_towards_disk_quota() {
     for confinement in all_confinements() {
         let world = World::confined(&format!("trees-disk-{confinement:?}"), confinement);
         let mut supervisor = world.supervisor(0);
+        // The quota is 32 KiB, although the inputs alone exceed 1 MB.
         let mut run_script = |script: &str| {
             let mut run = sh(script);
             (run.inputs, run.disk_bytes_max) =
@@ -180,7 +182,8 @@ fn large_input_next_to_tree_gets_its_new_mtime() {
     }
 }
 
-/// Returns the inputs of the directory `data`, with `padding` zero bytes appended to its archive.
+/// Returns the two inputs that make up the directory `data`: the file `data/large`, and an archive
+/// of everything else. The archive has `padding` zero bytes appended.
 fn directory_inputs(world: &World, padding: usize) -> Vec<InputFile> {
     let attributes = |mode| FileAttributes {
         mode,

@@ -25,9 +25,10 @@ use crate::describe::ensemble::generated_files::{copy_piece, write_archive};
 #[derive(Debug)]
 pub struct QueueInputs {
     hashes: HashCache,
-    /// The digests of buffer files that the client library wrote. These digests never go stale,
-    /// because the library never reuses a file name.
-    library_buffers: BTreeMap<PathBuf, Digest>,
+    /// The digests of data files that a client library wrote itself, for example with Python's
+    /// `put`. These files are not in `buffers`. Their digests never go stale, because the library
+    /// never reuses a file name.
+    library_files: BTreeMap<PathBuf, Digest>,
     /// The directory that holds the buffers until they are uploaded.
     dir: PathBuf,
     /// The reference count of each buffer: how many unsubmitted tasks need it.
@@ -49,11 +50,11 @@ pub struct QueueInput {
 }
 
 impl QueueInputs {
-    /// Creates an input set that stores in-memory buffers in `dir`.
+    /// Creates an input set that stores its buffers in `dir`.
     pub fn new(dir: PathBuf) -> QueueInputs {
         QueueInputs {
             hashes: HashCache::new(HASHED_FILES_MAX),
-            library_buffers: BTreeMap::new(),
+            library_files: BTreeMap::new(),
             dir,
             buffers: BTreeMap::new(),
             directories: PackedDirectories::default(),
@@ -77,7 +78,8 @@ impl QueueInputs {
         let stamp = Stamp::of(&metadata);
         let (digest, bytes) = match self.hashes.get(path, stamp) {
             Some(digest) => (digest, metadata.len()),
-            None if is_buffer(path) => (self.hash_library_buffer(path)?, metadata.len()),
+            // A library names its data files like buffers.
+            None if is_buffer(path) => (self.hash_library_file(path)?, metadata.len()),
             None => {
                 let started_ns = i128::from(wall_ms()) * 1_000_000;
                 let (digest, bytes) = DiskHashCache::default().hash(path)?;
@@ -93,24 +95,26 @@ impl QueueInputs {
         })
     }
 
-    fn hash_library_buffer(&mut self, path: &Path) -> io::Result<Digest> {
-        if let Some(digest) = self.library_buffers.get(path) {
+    fn hash_library_file(&mut self, path: &Path) -> io::Result<Digest> {
+        if let Some(digest) = self.library_files.get(path) {
             return Ok(*digest);
         }
         let file = File::open(path)?;
         let (digest, _) = hash_open_file(file.try_clone()?)?;
-        // Mark the file with its digest. A failure is harmless, because the master's store then
-        // hashes the file again.
+        // Sealing marks the file as already hashed. A failure is harmless, because the master's
+        // store then hashes the file again.
         seal(&file, digest).ok();
-        if self.library_buffers.len() >= HASHED_FILES_MAX {
-            self.library_buffers.clear();
+        if self.library_files.len() >= HASHED_FILES_MAX {
+            self.library_files.clear();
         }
-        self.library_buffers.insert(path.to_owned(), digest);
+        self.library_files.insert(path.to_owned(), digest);
         Ok(digest)
     }
 
     /// Adds a directory recursively. Returns each input with its name relative to the directory.
-    /// Archives have an empty name, because they are unpacked into the directory itself.
+    ///
+    /// Some files become separate inputs, and all other entries are packed into archives. Archives
+    /// have an empty name, because they are unpacked into the directory itself.
     ///
     /// # Errors
     /// Fails if an entry cannot be read, or the directory is too large.
@@ -177,7 +181,7 @@ impl QueueInputs {
         }
     }
 
-    /// Adds an in-memory buffer.
+    /// Writes `bytes` to a file, and adds the file as a buffer.
     ///
     /// # Errors
     /// Fails if the file cannot be written.

@@ -5,10 +5,11 @@
 //! | files | contents |
 //! |---|---|
 //! | `last/`, `last-key/`, `last-origin/` | the last submit and the last wait |
-//! | `submitted/ID/`, `submitted/names/` | the tasks at a master, and the masters of a name |
+//! | `submitted/ID/` | the tasks that were submitted to the master with this id |
+//! | `submitted/names/` | for each master name, the ids of the masters that have had it |
 //! | `submitted/NAME.submits` | the arguments of submits |
-//! | `job-logs/` | the outcomes of a command's tasks, and its tasks at a master |
-//! | `records/` without fingerprints | one digest, or only a time, for all inputs of a task |
+//! | `job-logs/` | the outcomes of a command's tasks, and which tasks it submitted to a master |
+//! | old entries in `records/` | a single digest or time that covers all inputs of a task |
 
 mod killed_run;
 mod resume_file;
@@ -125,8 +126,8 @@ pub(super) fn last_wait(master: MasterId, name: &str) -> Option<(u8, bool)> {
     Some((code.parse().ok()?, code == text))
 }
 
-/// Returns the recorded submits that the master `name` still has, and the tasks that were retried.
-/// `numbering` describes the task ids that the master has issued.
+/// Returns the recorded submits to the master `name`, and the tasks that they retried. Skips a
+/// submit unless `numbering` shows that the current master issued its task ids.
 pub fn submits(name: &str, numbering: &Numbering) -> (Vec<RememberedSubmit>, BTreeSet<TaskId>) {
     #[derive(Deserialize)]
     #[serde(rename_all = "snake_case")]

@@ -103,6 +103,7 @@ fn install(args: &InstallArgs, command_line: clap::Command) -> Result<ExitCode, 
     let parsed = parsed.unwrap_or_else(|error| error.exit());
     crate::key_choice::select(&parsed);
     let mut name = service_name_for(&parsed).ok_or(NotADaemon)?;
+    // For a master or a catalog, `Daemon` decides the final service name and the state directory.
     let daemon = match name.strip_prefix(&services::master_name("")) {
         Some(project) => Some(Daemon::master(project)?),
         None if name == CATALOG_SERVICE => Some(Daemon::catalog()?),
@@ -112,25 +113,24 @@ fn install(args: &InstallArgs, command_line: clap::Command) -> Result<ExitCode, 
         daemon.service_name().clone_into(&mut name);
     }
     // What restarts services on this host: systemd, cron or nothing.
-    let supervisor = Manager::find();
+    let manager = Manager::find();
     // Without systemd or cron, reject a new service, but allow changes to an existing service.
     // `muster up` installs services on such hosts too, and the user must be able to change their
     // options.
-    if supervisor == Manager::None && definition::open(&name, None).is_err() {
+    if manager == Manager::None && definition::open(&name, None).is_err() {
         return Err(NoManager.into());
     }
     let mut definition = ServiceDefinition::new(&name, &args.words)?;
     if let Some(daemon) = &daemon {
-        // Use the daemon's separate state directory, if it has one.
         definition = daemon.with_state_dir(definition);
     }
-    let address = ensure_running(supervisor, &definition)?;
-    let mut text = if supervisor == Manager::None {
+    let address = ensure_running(manager, &definition)?;
+    let mut text = if manager == Manager::None {
         format!(
             "{name} is running, but nothing restarts it on this host; its log is {}\n",
             definition.log().display()
         )
-    } else if supervisor == Manager::Cron {
+    } else if manager == Manager::Cron {
         let log = definition.log();
         format!(
             "{name} is running, and your crontab restarts it if it stops; its log is {}\n",
@@ -142,7 +142,7 @@ fn install(args: &InstallArgs, command_line: clap::Command) -> Result<ExitCode, 
             definition.log().display()
         )
     };
-    if supervisor == Manager::SystemdUntilLogout {
+    if manager == Manager::SystemdUntilLogout {
         text += "This host stops your services when you log out. To keep them: loginctl enable-linger\n";
     }
     match parsed.subcommand_name() {
@@ -154,7 +154,7 @@ fn install(args: &InstallArgs, command_line: clap::Command) -> Result<ExitCode, 
                 .any(|argument| argument.starts_with("--keys")) =>
         {
             // Make the new catalog the user's default, unless there already is one.
-            text += &describe_steps(own_catalog::adopt(supervisor, &address)?)
+            text += &describe_steps(own_catalog::adopt(manager, &address)?)
         }
         Some(_) | None => warn_if_no_parent(&definition, &address),
     }
@@ -164,6 +164,7 @@ fn install(args: &InstallArgs, command_line: clap::Command) -> Result<ExitCode, 
 fn restart(name: &str) -> Result<ExitCode, CommandError> {
     let definition = definition::open(name, None)?;
     services::find_here(name)?;
+    // A foreman's site may have its own keys. If so, use them.
     if let Some(site) = name
         .strip_prefix(&services::foreman_name(""))
         .and_then(SiteKeys::find)
@@ -219,7 +220,7 @@ fn warn_if_no_parent(definition: &ServiceDefinition, address: &str) {
     }
 }
 
-/// Returns the service name for a command line, or `None` if the command is not a daemon.
+/// Returns the service name for a command line, or `None` if the command cannot be a service.
 fn service_name_for(parsed: &ArgMatches) -> Option<String> {
     let (role, args) = parsed.subcommand()?;
     let value_of = |option: &str| args.get_one::<String>(option).cloned();
@@ -262,6 +263,7 @@ fn remove(args: &RemoveArgs) -> Result<ExitCode, CommandError> {
     }
     let address = definition.last_address();
     services::remove(&definition)?;
+    // If the service was the only replica of the account's catalog, forget that catalog.
     if let Some(address) = address.filter(|_| {
         args.name.trim_end_matches(services::OWNER_SEPARATOR) == CATALOG_SERVICE
             && definition.has_current_keys()

@@ -65,8 +65,8 @@ async fn list_and_watch(
             watched = client.watch(revision, filter, WATCH_TIMEOUT) => watched?,
             () = items.closed() => return Ok(()),
         };
-        // An early return with nothing new suggests that the connection was lost. Return to the
-        // caller, which pauses and lists the items again.
+        // If nothing changes, a watch request should last until `WATCH_TIMEOUT`. An earlier empty
+        // reply suggests that the connection was lost. Let the caller list the items again.
         if changes.is_empty()
             && next_revision == revision
             && Duration::from_micros(stopwatch.now().0) < WATCH_TIMEOUT - PAUSE_MAX

@@ -1,7 +1,11 @@
 //! The frame formats of wire versions 1 to 8. Payloads are encoded as tuples of their fields.
 //!
-//! Each kind of frame has its own schema number, which identifies the payload format. A version 8
-//! peer is sent the last schema of each kind, and a version 1 peer is sent schema 1.
+//! A wire version applies to a whole connection, whereas a *schema* number identifies the payload
+//! format of one kind of frame. For example, version 8 uses schema 7 for `Offer` and schema 4 for
+//! `Assign`. Version 1 uses schema 1 for every kind.
+//!
+//! All schemas can be decoded, but frames are encoded only for version 8 (`LAST_VERSION`) or
+//! version 1.
 
 use super::outcome::{self, AttemptReport, Outcome, RESULT_SCHEMA};
 use super::task::{TaskBody, Template};
@@ -213,8 +217,8 @@ fn substitute_for_v8(frame: &Frame) -> Option<Frame> {
         return Some(noop_for_child(project.master));
     }
     if let Frame::Follow(follow) = frame {
-        // Version 8 has no `Follow`, so send a `Watch` for the same task. That is permitted,
-        // because the user may collect the outcome of any task at a version 8 master.
+        // Version 8 has no `Follow`, so send a `Watch` for the same task. `Watch` collects the
+        // task's outcome, which a version 8 master permits for any task.
         let ranges = vec![(follow.task, follow.task)];
         return Some(crate::wire::Watch { ranges }.into());
     }

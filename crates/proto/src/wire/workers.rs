@@ -19,10 +19,10 @@ use crate::time::Span;
 pub struct WorkerPage {
     /// The workers on this page, sorted by key.
     pub workers: Vec<WorkerInfo>,
-    /// Whether more workers follow.
+    /// Whether the list was cut here, and continues on the next page.
     pub is_cut: bool,
-    /// Tasks that a foreman is staging, or has leased to a disconnected child. Only set on the
-    /// first page.
+    /// Tasks that a foreman is staging, or has leased to a worker or foreman that is now
+    /// disconnected. Only set on the first page.
     pub tasks_at_sites: Vec<(TaskId, Phase)>,
     /// Notes about sites whose workers could not be listed.
     pub notes: Vec<Sentence<Note>>,
@@ -63,9 +63,9 @@ pub struct WorkerInfo {
     /// Whether the worker runs an earlier release. If so, `tasks` is estimated and `used` is
     /// unknown.
     pub is_estimate: bool,
-    /// The worker's release; empty if the worker or a process above it is older than 0.4.0.
+    /// The worker's release; empty if the worker, its foreman or the master is older than 0.4.0.
     pub release: String,
-    /// The worker's wire version; 0 if a process above it is older than 0.4.0.
+    /// The worker's wire version; 0 if its foreman or the master is older than 0.4.0.
     pub wire_version: u16,
 }
 
@@ -134,11 +134,11 @@ impl WorkerPage {
 
     /// Merges the pages of several sites.
     ///
-    /// If one site's page is truncated after worker `w5`, the merged page must end at `w5` too.
+    /// If one site's page is cut after worker `w5`, the merged page must end at `w5` too.
     /// Otherwise the next page would start too late, and miss that site's `w6`.
     pub fn merge(pages: Vec<WorkerPage>) -> WorkerPage {
-        let truncated_pages = pages.iter().filter(|page| page.is_cut);
-        let end = truncated_pages
+        let cut_pages = pages.iter().filter(|page| page.is_cut);
+        let end = cut_pages
             .filter_map(|page| Some(page.workers.last()?.key.clone()))
             .min();
         let (mut workers, mut tasks_at_sites, mut notes) = (Vec::new(), Vec::new(), Vec::new());

@@ -11,6 +11,7 @@ use muster_proto::{Span, TaskId};
 
 use crate::golden::{decoded, encoded, golden};
 
+/// Returns the samples for `kind`, if it is one of the frames about keys or retries.
 pub fn of(kind: FrameKind) -> Vec<Frame> {
     let tasks = vec![TaskId(300), TaskId(1)];
     let changes = OptionChanges {
@@ -82,7 +83,8 @@ fn submit_with_groups_matches_golden_file() {
 
 #[test]
 fn submit_with_wrong_key_count_is_refused() {
-    // The cases are: keys in only one group, too few keys, and too many keys.
+    // Either every task has a key or none has. The cases are: keys in only one group, too few keys,
+    // and too many keys.
     for keys in [[2, 0], [1, 1], [3, 2]] {
         assert_eq!(decoded(&encoded(&submit(&keys))), None, "{keys:?}");
     }

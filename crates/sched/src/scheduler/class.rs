@@ -1,8 +1,8 @@
-//! Classes. A class is a group of tasks with equal requirements, which wait in one queue.
+//! Groups tasks with equal requirements into classes. The tasks of a class wait in one queue until
+//! they are leased to a child (a worker or foreman).
 //!
 //! For fair scheduling, a class's resource usage is added to two records called shares: one for its
-//! project and one for its submitter. A straggler is an attempt that runs much longer than similar
-//! tasks. A child is a worker or foreman.
+//! project and one for its submitter.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::BuildHasher as _;
@@ -52,13 +52,13 @@ pub struct ClassSpec {
     /// For function-call tasks, a hash of the server program, which not every worker can run. 0 for
     /// other tasks.
     pub server: u64,
-    /// Whether a straggler keeps running while a second copy (a speculative run) starts on another
-    /// child, instead of being aborted.
+    /// Whether a straggler (an unusually slow attempt) keeps running instead of being aborted. A
+    /// second copy, the speculative run, then starts on another child.
     pub has_speculation: bool,
-    /// Whether a speculative run needs the master's permission, because the master limits how these
-    /// tasks start.
+    /// Whether a speculative run needs the master's permission, because the master enforces a
+    /// concurrency limit or a start interval for these tasks.
     pub needs_permits: bool,
-    /// The maximum number of concurrent runs in `group`.
+    /// The maximum number of tasks in `group` that may be leased at once.
     pub leased_max: Option<u32>,
     /// The minimum time between two starts in `group`.
     pub start_interval: Option<Span>,
@@ -141,11 +141,12 @@ pub(super) struct WatchedAttempt {
 #[derive(Debug)]
 pub(super) struct Class {
     pub spec: Arc<ClassSpec>,
-    /// The capabilities that a child's release needs to run the tasks.
+    /// The capabilities that a child's release needs to run the tasks. Unlike `spec.needs`, this
+    /// set can grow (see `Scheduler::add_needs`).
     pub needs: Capabilities,
     /// The index of `spec.category` in the scheduler's run time table.
     pub category: u32,
-    /// The id of the group of similarly sized classes that this class belongs to (see `ladder`).
+    /// The id of this class's step, a group of classes of similar size (see the `ladder` module).
     pub step: u32,
     /// The index of the project's share in `ClassTable::projects`.
     pub project_share: u32,
@@ -164,10 +165,10 @@ pub(super) struct Class {
     /// Until this time, failed tasks are not moved to other hosts, because the class fails on all
     /// hosts.
     pub fails_everywhere_until: Time,
-    /// Until this time, tasks whose program could not start are held back, because another site may
-    /// still start workers that can run them.
+    /// Until this time, a task whose program could not start waits for another site, which may
+    /// still start a suitable worker.
     pub awaits_site_until: Option<Time>,
-    /// How often the first task was skipped because a later task suited the child better.
+    /// How often the head of the queue was skipped because a later task suited the child better.
     pub head_skip_count: u32,
     /// Children that may have a free slot for this class; verified before use.
     pub free_slots: BTreeSet<ChildRef>,
@@ -182,7 +183,7 @@ pub(super) struct Class {
 }
 
 impl Class {
-    /// Returns the children that may have a slot of this kind, in join order.
+    /// Returns the children that may have a slot of this kind, in the order in which they joined.
     pub fn candidates(&mut self, kind: SlotKind) -> &mut BTreeSet<ChildRef> {
         match kind {
             SlotKind::Running => &mut self.free_slots,

@@ -3,14 +3,12 @@
 //! A parent can compute a directly connected worker's free resources from its own leases. That does
 //! not work for a site, which also serves other masters, and whose free resources are fragmented:
 //! ten workers with 4 GB free each cannot run an 8 GB task. A foreman therefore reports its **free
-//! shapes**, the free and unreserved resources of individual workers.
+//! shapes**, the free resources of individual workers. Workers that are reserved for a large
+//! waiting task are left out.
 //!
 //! A parent uses both a site's total resources and its free shapes. The total limits how many tasks
 //! are leased to the site. Even a busy site gets tasks, so that its foreman can choose among the
 //! projects. The free shapes decide to which site a waiting task is moved.
-//!
-//! A class is a queue of tasks with equal requirements. A step is a group of classes that differ
-//! only slightly in size. A reserved worker is being kept free for a large waiting task.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,9 +49,9 @@ impl FreeShapes {
         self.0.is_empty()
     }
 
-    /// Returns the shapes to report, at most `FREE_SHAPES_MAX`. If there are more, a quarter of the
-    /// list is filled with the shapes that have the most GPUs, and likewise for memory, disk and
-    /// cores.
+    /// Returns the shapes to report, at most `FREE_SHAPES_MAX`. If not all shapes fit, a quarter of
+    /// the list is filled with the shapes that have the most GPUs, and likewise for memory, disk
+    /// and cores.
     pub fn largest(&self) -> Vec<FreeShape> {
         let mut shapes = Vec::from_iter(
             self.0
@@ -101,8 +99,8 @@ impl FreeShapes {
 pub(super) struct SiteReport {
     /// The tasks that wait for a slot at the site.
     pub waiting: BTreeMap<MasterId, Vec<TaskKey>>,
-    /// The total resources that each submitter's tasks in `waiting` request, with the master that
-    /// owns those tasks. The key is the submitter's index.
+    /// The tasks in `waiting`, summed up for each person who submitted them. Maps the index of the
+    /// submitter's share to the tasks' master and their total request.
     pub waiting_by_person: BTreeMap<u32, (MasterId, ResourceSum)>,
     /// False if the foreman runs an earlier release that reports only its number of free cores.
     /// These cores are then treated as one shape with unlimited memory.
@@ -111,10 +109,11 @@ pub(super) struct SiteReport {
     pub is_new: bool,
     /// The reported shapes, minus the tasks in `leased_since_report`.
     free: FreeShapes,
-    /// The number of leases of each class that have begun since the report.
+    /// The number of leases begun since the report, by class (tasks with equal requirements).
     leased_since_report: SmallMap<u32, u32>,
     /// The `(master, step id)` pairs whose tasks cannot use the free shapes, for example because
-    /// the tasks need a feature that the free workers lack.
+    /// the tasks need a feature that the free workers lack. A step is a group of classes that
+    /// differ only slightly in size.
     unfit_steps: BTreeSet<(MasterId, u32)>,
 }
 
@@ -343,6 +342,7 @@ impl Scheduler {
         let child = self.children.get_mut(number);
         if child.kind == ChildKind::Foreman {
             child.report = None;
+            // A foreman counts as backlogged until it reports otherwise.
             self.backlogged_foremen.insert(child.id);
         }
     }

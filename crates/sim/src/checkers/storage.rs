@@ -1,5 +1,5 @@
 //! Checks outputs that tasks write to a site's storage. The file must be in the storage when its
-//! task succeeds, and must not be overwritten afterwards.
+//! task succeeds, and must not be overwritten afterwards by the same task or an earlier one.
 
 use std::collections::BTreeMap;
 
@@ -20,6 +20,7 @@ pub(super) struct StorageChecker {
 }
 
 impl StorageChecker {
+    /// Records a write, and reports it if it wrongly overwrites a successful task's output.
     pub fn observe(
         &mut self,
         facts: Facts<'_>,
@@ -50,6 +51,7 @@ impl StorageChecker {
         }
     }
 
+    /// Checks that a successful task's outputs are in the storage.
     pub fn check(
         &mut self,
         facts: Facts<'_>,

@@ -1,12 +1,12 @@
 //! Reserves disk space for the journal, so that stored files can never fill the disk permanently
-//! (guarantee X11).
+//! (X11 in `docs/reference/guarantees.md`).
 //!
 //! A stored file is deleted only after a journal record says that the file is no longer needed. On
 //! a full disk, that record could never be written.
 //!
 //! The store therefore keeps a placeholder file, the reserve, and deletes it when the journal needs
-//! space. This also works under a quota. The store then accepts no new files until the reserve has
-//! been recreated.
+//! space. The store then accepts no new files until the reserve has been recreated. A full quota
+//! is handled in the same way as a full disk.
 
 use std::fs::{self, File};
 use std::io;

@@ -27,21 +27,21 @@ use crate::identity::{Credentials, TrustedKeys};
 #[derive(Clone, Debug)]
 pub struct Link {
     pub(super) connection: Connection,
+    /// The state of the separate TCP streams that large transfers may use instead of QUIC.
     pub(super) tcp: Arc<TcpPath>,
     peer: Peer,
     kind: LinkKind,
     carrier: Carrier,
     rate_limiter: Arc<RateLimiter>,
-    /// One or two key digests. The first is the peer process's own key. A host that has joined the
-    /// federation has a host key, with which its processes request their certificates. If the peer
-    /// did so, the second digest is that host key.
+    /// The digests of the peer's keys: `[own key]` or `[own key, host key]`. The host key is
+    /// present if the peer's certificate was requested by a host that has joined the federation.
     pub(super) keys: Arc<[Digest]>,
     /// The certificate that the peer presented.
     certificate: Arc<CertificateDer<'static>>,
     trusted: Arc<TrustedKeys>,
     last_traffic: Arc<Mutex<LastTraffic>>,
     window: Arc<PathWindow>,
-    /// The transfer thread of a parallel connection.
+    /// The runtime of the transfer thread, if this link is itself a parallel connection.
     transfer_runtime: Option<Handle>,
     parallel: Arc<Mutex<ParallelLinks>>,
 }
@@ -162,6 +162,7 @@ impl Link {
     }
 
     /// Returns whether the minimum round-trip time is too long for a peer on the same campus.
+    /// `NEARBY_HOST`, an address for tests, never counts as distant.
     pub fn is_distant(&self) -> bool {
         self.connection.min_rtt() >= super::congestion::LONG_RTT_MIN
             && self.remote_address().ip() != tuning::NEARBY_HOST
@@ -172,7 +173,7 @@ impl Link {
         &self.window
     }
 
-    /// Returns whether the peer of a bulk connection supports ranges and parallel connections.
+    /// Returns whether the peer of a bulk connection supports byte ranges and parallel connections.
     pub fn supports_ranges_and_parallel(&self) -> bool {
         alpn_of(&self.connection).is_some_and(|name| name == BULK_ALPN || name == RANGES_ALPN)
     }
@@ -349,8 +350,8 @@ impl Link {
     /// Closes the connection and waits until the peer has probably been notified. Call this before
     /// the process exits.
     ///
-    /// Waiting for certainty would take three probe timeouts, which is two thirds of a second on a
-    /// new connection. A peer that misses the notification times out.
+    /// Waiting for QUIC's full closing period (three probe timeouts) would take two thirds of a
+    /// second on a new connection. A peer that misses the notification times out.
     pub async fn finish(self, code: CloseCode) {
         if self.is_closed() {
             return;
@@ -494,7 +495,7 @@ impl From<ConnectionError> for CloseReason {
                 CloseReason::NotValidToday(error.to_string())
             }
             ConnectionError::TransportError(error)
-                if FOREIGN_CODES.contains(&u64::from(error.code)) =>
+                if OTHER_FEDERATION_CODES.contains(&u64::from(error.code)) =>
             {
                 CloseReason::Rejected(OTHER_FEDERATION.to_owned())
             }
@@ -507,7 +508,7 @@ impl From<ConnectionError> for CloseReason {
 
 fn describe_alert(alert: u64) -> String {
     match ALERT_CODE_BASE + alert {
-        code if FOREIGN_CODES.contains(&code) => OTHER_FEDERATION.to_owned(),
+        code if OTHER_FEDERATION_CODES.contains(&code) => OTHER_FEDERATION.to_owned(),
         _ => format!("the peer refused the handshake (alert {alert})"),
     }
 }
@@ -515,10 +516,11 @@ fn describe_alert(alert: u64) -> String {
 /// The error message for peers whose keys come from different authorities.
 pub(super) const OTHER_FEDERATION: &str = "one of the two hosts has keys of another federation, \
     or keys from before `muster key rotate`; run `muster join` on that host to get new keys";
-/// QUIC's codes for the TLS alerts `unknown_ca` and `decrypt_error`. Successive authorities of a
-/// federation share one name, so a certificate from an earlier authority appears to have a bad
-/// signature.
-const FOREIGN_CODES: [u64; 2] = [ALERT_CODE_BASE + 48, ALERT_CODE_BASE + 51];
+/// QUIC's codes for the TLS alerts `unknown_ca` and `decrypt_error` (a bad signature).
+///
+/// A certificate from before a key rotation causes `decrypt_error`: the old and the new authority
+/// have the same name, so TLS checks the certificate against the new authority's key.
+const OTHER_FEDERATION_CODES: [u64; 2] = [ALERT_CODE_BASE + 48, ALERT_CODE_BASE + 51];
 /// QUIC's code for the TLS alert `certificate_expired`, which also stands for a certificate that is not valid yet.
 const EXPIRED_CODE: u64 = ALERT_CODE_BASE + 45;
 /// QUIC reports a TLS alert as this base code plus the alert number.

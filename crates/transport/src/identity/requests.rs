@@ -64,7 +64,8 @@ impl Applicant {
         Applicant::with_key(credentials.federation().to_owned(), key)
     }
 
-    /// Returns anonymous credentials, which are accepted only on certificate connections.
+    /// Returns anonymous credentials, with which a process can connect only to request a
+    /// certificate.
     pub(crate) fn credentials(&self) -> Result<Credentials, IdentityError> {
         let self_signed = self.certificate.clone();
         let certificate = Certificate::new(
@@ -296,9 +297,9 @@ impl Authority {
         if let Some(reason) = self.trusted().revocation(&[applicant_key]) {
             return Ok(Err(CertificateRefusal::Revoked(reason)));
         }
-        // A self-signed signer is an invitation's one-time key. Lock the directory in that case,
-        // because one request may arrive over several routes and two people may choose the same
-        // name.
+        // A self-signed signer is an invitation's one-time key. Lock the authority's directory in
+        // that case, to rule out two races: the same request may arrive over several routes at
+        // once, and two people may choose the same name.
         let is_invited = super::is_applicant(&signer);
         let _lock = is_invited.then(|| self.begin_change()).transpose()?;
         let approved = if is_invited {
@@ -360,8 +361,8 @@ impl Authority {
     }
 
     /// Approves the renewal of the host certificate for `key`, requested by a process on that host.
-    /// The host's certificate may have expired long ago, because the process's certificate proves
-    /// that the host is still a member.
+    /// This is allowed even if the host's certificate expired long ago, because the process's
+    /// certificate proves that the host is still a member.
     fn approve_host_renewal(
         &self,
         key: &Digest,
@@ -400,8 +401,8 @@ impl Authority {
                 Some(WORKER_LIFE_MS)
             }
             (true, _) => (signer_peer == subject).then_some(CERTIFICATE_LIFE_MS),
-            // A member requests a certificate for one of its processes. The member's own
-            // certificate may have expired, because the member could simply renew it first.
+            // A member requests a certificate for one of its processes. This is allowed even if
+            // the member's own certificate has expired, because the member could renew it first.
             (false, None) => derived_lifetime_ms(&signer_peer, &subject),
             // A process may renew its host's certificate, but may not have any other key certified.
             (false, Some(host)) if host == *applicant => {

@@ -198,6 +198,7 @@ async fn certificate_requests_are_forwarded_to_parents() {
         .unwrap();
     assert_eq!(joined.peer(), &peer(Role::Worker, "nd", "w1"));
     renew(&joined, &[listener.local_address()]).await.unwrap();
+    // This foreman has no parent to forward requests to.
     let isolated = federation.foreman().await;
     let isolated = listen(LOOPBACK, &isolated, &ROLES).unwrap();
     let refusal = renew(&joined, &[isolated.local_address()]).await;
@@ -318,6 +319,8 @@ async fn member_that_lost_its_renewal_reply_survives_a_rotation() {
     assert!(!authority.members().unwrap()[0].predates_rotation);
     authority.finish_rotation().unwrap();
 
+    // The authority still accepts requests with the outdated certificate, because it has issued a
+    // newer certificate for the same key.
     let worker = derive(
         &foreman,
         &peer(Role::Worker, "nd", "w"),
@@ -343,6 +346,8 @@ async fn isolated_foreman_gives_workers_shared_credentials() {
     let listener = listen(LOOPBACK, &foreman, &ROLES).unwrap();
     let address = [listener.local_address()];
 
+    // The foreman has no parent, so it can only hand out the shared credentials. They are only for
+    // workers at its own site.
     for wanted in [
         peer(Role::Observer, "nd", "o"),
         peer(Role::Worker, "other", "w"),
@@ -385,6 +390,7 @@ async fn taken_name_is_refused_without_consuming_the_invitation() {
     join(&token, &address, None, "alex").await.unwrap();
 
     let token = federation.invite(Role::Submitter, "people", 60_000);
+    // Names are compared ignoring case, and "owner" is reserved.
     for name in ["alex", "ALEX", "owner"] {
         assert!(
             expect_refusal(join(&token, &address, None, name).await).is_name_taken(),
@@ -472,6 +478,7 @@ async fn a_backup_has_the_key_the_members_and_the_revocations() {
     let master = listen(LOOPBACK, &credentials, &ROLES).unwrap();
     renew(&member, &[master.local_address()]).await.unwrap();
     assert!(renew(&revoked, &[master.local_address()]).await.is_err());
+    // The backup must not overwrite the key of a later rotation.
     federation.authority.rotate().unwrap();
     assert!(matches!(
         restore(&text, federation.dir.path()),

@@ -70,7 +70,8 @@ pub(super) enum ReplySender {
     Drained(oneshot::Sender<Option<Vec<DrainWindow>>>),
     /// The tasks for which workers may be started; `None` if the master does not report demand.
     Demand(oneshot::Sender<Option<Demand>>),
-    /// The task numbers and limits; `None` if the master does not report them.
+    /// The issued task numbers and the queue's size limits; `None` if the master does not report
+    /// them.
     Queue(oneshot::Sender<Option<QueueInfo>>),
     /// The states of tasks; `None` if the master does not report them.
     States(oneshot::Sender<Option<Vec<StateRange>>>),
@@ -79,7 +80,7 @@ pub(super) enum ReplySender {
     /// The answer to the `Inspect` query with this id.
     Inspected(u64, oneshot::Sender<Answer>),
     Status(oneshot::Sender<StatusReply>),
-    /// A history or a task list.
+    /// The reply to `Explain`: a task's history or a task list.
     Explained(ExplainSubject, oneshot::Sender<Vec<Sentence<Explanation>>>),
     /// The reply to the site file lookup with this id.
     Data(u64, oneshot::Sender<Result<FileRef, DataUnavailable>>),
@@ -95,6 +96,7 @@ pub(super) struct Session {
     options: ClientOptions,
     requests: mpsc::Receiver<SessionRequest>,
     failure: Arc<OnceLock<ClientError>>,
+    /// Checks after a reconnect that this client's task numbers still refer to the same tasks.
     identity: IdentityCheck,
     files: Arc<FileTransfers>,
     /// The wire version of the current connection.
@@ -234,7 +236,7 @@ impl Session {
             Frame::from(Status {}).encode(&mut bytes);
         }
         // A master that was restored from a backup may have given this client's task numbers to
-        // other tasks. Hold back requests until the reply rules that out.
+        // other tasks. Hold back requests until `self.identity` has ruled that out from the reply.
         let mut is_sending_paused = awaits_status || awaits_numbering && self.identity.is_needed();
         if !is_sending_paused {
             self.resend_requests(&mut bytes);
@@ -261,6 +263,7 @@ impl Session {
                     Ok(Frame::QueueInfo(info)) => {
                         self.identity.accept(&info.numbering)?;
                         self.files.address.set_id(info.numbering.master);
+                        // The first `QueueInfo` answers the request above, not a caller's request.
                         if !std::mem::take(&mut awaits_numbering) {
                             self.answer_queue(info);
                         } else if std::mem::take(&mut is_sending_paused) {
@@ -429,7 +432,7 @@ impl Session {
         }
     }
 
-    fn answer_record(&mut self, record: Option<SubmitRecord>) {
+    fn answer_submit_record(&mut self, record: Option<SubmitRecord>) {
         let is_submit = |reply: &ReplySender| matches!(reply, ReplySender::Submit(_));
         if let Some(ReplySender::Submit(sender)) = self.take_reply(is_submit) {
             sender.send(record).ok();
@@ -493,7 +496,7 @@ impl Session {
         }
     }
 
-    fn answer_question(&mut self, reply: InspectReply) {
+    fn answer_inspect(&mut self, reply: InspectReply) {
         let has_same_id = |waiting: &ReplySender| matches!(waiting, ReplySender::Inspected(ask, _) if *ask == reply.ask);
         if let Some(ReplySender::Inspected(_, sender)) = self.take_reply(has_same_id) {
             sender.send(reply.answer).ok();
@@ -526,7 +529,7 @@ impl Session {
             Frame::Submitted(submitted) => self.answer_new_tasks(&submitted),
             Frame::KeyedTasks(keyed) => self.answer_keyed_tasks(keyed),
             Frame::KeysReleased(_) => self.answer_release(),
-            Frame::SubmitInfo(info) => self.answer_record(info.record),
+            Frame::SubmitInfo(info) => self.answer_submit_record(info.record),
             Frame::TaskStates(states) => self.answer_states(states.ranges),
             Frame::Cancelled(cancelled) => self.answer_cancel(cancelled.count),
             Frame::Updated(updated) => self.answer_update(updated),
@@ -536,7 +539,7 @@ impl Session {
             Frame::StatusReply(status) => self.answer_status(status),
             Frame::ExplainReply(explained) => self.answer_explain(explained.lines),
             Frame::ReadOutputReply(read) => self.answer_read(read),
-            Frame::InspectReply(reply) => self.answer_question(reply),
+            Frame::InspectReply(reply) => self.answer_inspect(reply),
             Frame::DataWritten(reply) => self.answer_writable(reply),
             Frame::FoundData(found) => self.answer_data(&found),
             Frame::Outcomes(outcomes) => return self.forward_outcomes(outcomes, bytes),
@@ -617,7 +620,7 @@ impl Session {
         }
     }
 
-    /// Removes and returns the oldest unanswered request that `matches_reply`.
+    /// Removes the oldest unanswered request that `matches_reply` accepts, and returns its sender.
     fn take_reply(&mut self, matches_reply: impl Fn(&ReplySender) -> bool) -> Option<ReplySender> {
         let index = self
             .unanswered
@@ -663,8 +666,7 @@ impl Session {
         }
         let is_empty = outcomes.outcomes.is_empty();
         match watch.sender.try_send(outcomes) {
-            // Drop a frame that carries only the open-task count, which would be stale by the time
-            // it is read.
+            // Drop a frame that carries only `open`, which would be stale by the time it is read.
             Err(mpsc::error::TrySendError::Full(_)) if is_empty => Ok(()),
             Ok(()) | Err(mpsc::error::TrySendError::Closed(_)) => Ok(()),
             // An overflow is a protocol violation, because the queue fits all outcomes that a

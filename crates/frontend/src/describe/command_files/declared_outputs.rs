@@ -1,7 +1,7 @@
 //! The output names and patterns that a run's tasks declare.
 //!
-//! They distinguish inputs from leftovers: an existing file that matches an output may be the
-//! result of an earlier run.
+//! An existing file that a command mentions is not always an input. If the file matches a declared
+//! output, it may be left over from an earlier run.
 
 use std::collections::{HashMap, HashSet};
 
@@ -60,7 +60,8 @@ impl DeclaredOutputs {
             .any(|output| !output.trim_matches(['*', '/']).is_empty())
     }
 
-    /// Returns whether `path`, which a glob in the command matches, is an output and not an input.
+    /// Returns whether `path` is a result of the tasks rather than an input. `glob` is the pattern
+    /// in the command that matched `path`.
     ///
     /// Output patterns that are broader than the glob are ignored. For example, if the command
     /// reads `s1_L*.fq` and declares the output `*.fq`, then `s1_L1.fq` is still an input.

@@ -32,8 +32,8 @@ impl Ensemble {
 
     /// Asks the sites for the current digests of all inputs, and blocks until they reply.
     ///
-    /// An input that is not found counts as changed. If a site cannot tell whether an input exists,
-    /// returns the first such error.
+    /// An input that is not found or is being written counts as changed. Any other failed lookup is
+    /// an error, and the first error is returned.
     pub fn find_site_inputs(&self, finder: DataFinder) -> Option<FileError> {
         let mut files = InputFiles::default().with_site_data(finder);
         let mut first_error = None;

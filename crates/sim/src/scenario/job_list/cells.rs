@@ -4,7 +4,7 @@ use muster_proto::Span;
 use muster_proto::text::quantity::{self, BYTES_MAX, InvalidValue, SPAN_MAX};
 use toml::value::{Datetime, Offset};
 
-/// Parses a duration as `--time-limit` does, for example `90`, `1h30m` or `2-12:00:00`. A table may
+/// Parses a duration as `--time-limit` does, for example `90`, `1h30m` or `2-12:00:00`. A cell may
 /// also contain zero, or a number with an exponent.
 pub(super) fn parse_span(text: &str) -> Option<Span> {
     match quantity::parse_span(text) {
@@ -35,8 +35,10 @@ pub(super) fn seconds_to_span(seconds: f64) -> Option<Span> {
     is_valid.then(|| Span((seconds * 1e6).round() as u64))
 }
 
-/// Returns the offset to subtract from all times in a list whose earliest time is `first`. A value
-/// above one year is taken to be an absolute date, and becomes time zero.
+/// Returns the offset to subtract from all times in a list whose earliest time is `first`.
+///
+/// If `first` is above one year, the times are taken to be dates, and `first` becomes time zero.
+/// Otherwise the times are already relative to the start, and the offset is zero.
 pub(in crate::scenario) fn time_origin(first: Span) -> Span {
     if first > Span::secs(365 * 86_400) {
         first
