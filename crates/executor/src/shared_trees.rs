@@ -52,7 +52,7 @@ impl SharedTrees {
     /// while the returned descriptor is open.
     ///
     /// Builds the tree if needed, or waits for the slot that is building it. Returns `None` if the
-    /// file system does not support locks.
+    /// file system does not support locks, or if other slots keep evicting the tree.
     pub fn open(
         &self,
         store: &ContentStore,
@@ -180,5 +180,5 @@ const MODIFIED_NOW: Timestamps = Timestamps {
 /// The maximum number of attempts to open a tree, which another slot may evict right after it is
 /// built. If all attempts fail, the slot makes its own copy.
 const OPEN_ATTEMPTS_MAX: usize = 5;
-/// The maximum number of idle trees. A directory that is specific to one task is rarely reused.
+/// The maximum number of idle trees, so that they do not pile up if each task has its own tree.
 const IDLE_MAX: usize = 16;

@@ -112,7 +112,7 @@ pub enum DaemonError {
     #[error("cannot lock the state directory {}: {source}", path.display())]
     Locked {
         path: PathBuf,
-        /// The process that holds the lock.
+        /// Says which process holds the lock.
         source: LockError,
     },
     /// The journal cannot be used.
@@ -245,7 +245,8 @@ impl Drop for PortFile {
 }
 
 /// Starts accepting connections. `relations` lists each accepted role, and whether such a peer is a
-/// child or a user. Returns `None` if the daemon has no listening address.
+/// child or a user. `owner` is the person who owns a master's project. Returns `None` if the daemon
+/// has no listening address.
 fn open_acceptor(
     common: &DaemonOptions,
     credentials: &Credentials,
@@ -256,8 +257,8 @@ fn open_acceptor(
         return Ok(None);
     };
     let mut roles: Vec<Role> = relations.iter().map(|(role, _)| *role).collect();
-    // A master also accepts other masters. Standbys are not in `relations` because they do not talk
-    // to the state machine.
+    // A master also accepts its standbys, which connect with the role `Master`. They are not in
+    // `relations`, because they do not talk to the state machine.
     roles.extend(Some(credentials.peer().role).filter(|role| *role == Role::Master));
     Ok(Some(Acceptor {
         listener: open_listener(common, address, credentials, &roles)?,
@@ -285,7 +286,8 @@ fn open_listener(
     Ok(listener)
 }
 
-/// Writes the port files and logs that the daemon is ready. Called last, when everything else is set up.
+/// Remembers the port for the next run, writes the port file, and logs that the daemon is ready.
+/// Called last, when everything else is set up.
 fn report_ready(
     common: &DaemonOptions,
     credentials: &Credentials,

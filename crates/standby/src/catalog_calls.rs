@@ -36,7 +36,7 @@ pub struct VersionedRecord {
     pub record: PrimaryRecord,
 }
 
-/// When the next read is due.
+/// When the next `CatalogCall::Read` is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NextCall {
     /// A call awaits its answer.

@@ -1,4 +1,4 @@
-//! Splits an all-pairs comparison of two sets into blocks of work.
+//! Splits an all-pairs comparison of two sets of files into blocks of work.
 //!
 //! Each pair is a cell in a table. A cell is *open* while it still has to be assigned to a block.
 //! To *take* a cell is to close it, because it has been assigned or its result is not needed.
@@ -35,7 +35,7 @@ impl Pairs {
     /// the table, only one of the two stays open.
     ///
     /// `in_second[i]` is the position at which file `i` of the first set first appears in the
-    /// second set, if it does. `in_first` is the reverse mapping. If the sets are equal, the cells
+    /// second set, if any. `in_first` is the reverse mapping. If the sets are equal, the cells
     /// with `column <= row` remain.
     pub fn take_mirrored(&mut self, [in_second, in_first]: &[Vec<Option<usize>>; 2]) {
         // For each column whose file is in both sets, the first column that has the same file.

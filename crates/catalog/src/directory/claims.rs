@@ -1,9 +1,9 @@
 //! Claims on project names, which keep an unrelated master from taking over a name.
 //!
-//! The catalog normally protects an item by its owner, the name in the requester's certificate.
-//! That is not enough for projects: two unrelated masters of a project `blast` both have
-//! certificates for `blast`. A claim is therefore stored as a second item beside the project's
-//! registration, and binds the name to one `MasterId`.
+//! The catalog normally recognises the owner of an item by the name in the requester's certificate.
+//! That is not enough for projects: if two unrelated projects are both called `blast`, both masters
+//! have certificates for `blast`. A *claim* therefore binds the name to one `MasterId`. It is
+//! stored as a second item, beside the project's registration.
 
 use muster_proto::catalog::{Key, KeyKind, ProjectClaim, Refusal, Value};
 use muster_proto::{Epoch, MasterId, Peer, Role, Span};

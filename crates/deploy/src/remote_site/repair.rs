@@ -35,7 +35,7 @@ use crate::{private_file, services, tunnel};
 /// not ready.
 pub fn repair_all(location: &MasterLocation) -> Result<Vec<Step>, CommandError> {
     let (records, (sender, receiver)) = (SiteRecord::all()?, std::sync::mpsc::sync_channel(1));
-    // Skip the repair if this command uses a hosted site's keys rather than the account's own.
+    // A command that has selected a site's keys acts as that site, so it repairs no other sites.
     if records.is_empty() || site_keys::selected().is_some() {
         return Ok(Vec::new());
     }
@@ -64,6 +64,7 @@ pub fn repair_all(location: &MasterLocation) -> Result<Vec<Step>, CommandError> 
         receiver.recv_timeout(SESSION_TIMEOUT).ok()
     }));
     let connected = wait_for_sites(location, &results);
+    // `Down` means stopped by `muster down`, and `Stopped` means stopped by `muster site stop`.
     let describe = |(site, result): (String, Result<Repaired, String>)| {
         let problem = match (result, connected.contains(&site)) {
             (Ok(Repaired::Started), true) => return Some(Step::SiteStarted(site)),
@@ -117,7 +118,7 @@ fn wait_for_sites(
             let status = primary::status(location)?;
             connected = BTreeSet::from_iter(status.sites.iter().map(|site| site.peer.site.clone()));
             for note in status.notes.iter().filter_map(|note| note.typed()) {
-                // Do not wait for sites whose rules exclude the project.
+                // Count sites whose rules exclude the project as connected, to stop waiting.
                 if let NoteKind::ExcludedBySites { sites, .. } = &note.kind {
                     connected.extend(sites.iter().cloned());
                 }

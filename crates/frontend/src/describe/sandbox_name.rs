@@ -1,10 +1,10 @@
 //! Chooses the names of input files in the sandbox, the directory in which a task runs.
 //!
-//! A relative path is kept: both `data/a.txt` and `./data/a.txt` become `data/a.txt` in the
-//! sandbox.
+//! A relative path within the current directory is kept: both `data/a.txt` and `./data/a.txt`
+//! become `data/a.txt` in the sandbox.
 //!
 //! A file outside the current directory, such as `../a.txt`, gets its base name, and the command is
-//! given `a.txt` instead of the path. The task can also still open the file as `../a.txt`.
+//! given `a.txt` instead of the path. The file also keeps `../a.txt` as a second name.
 
 use muster_proto::{RelPath, os_text};
 

@@ -87,11 +87,11 @@ pub enum LogEvent {
     Sampled(LoadSample),
     /// Tasks have their outcomes.
     Ended(Vec<TaskWithOutcome>),
-    /// Failed tasks are retried, given as `(old, new)` task numbers.
+    /// Failed tasks were resubmitted as new tasks. Each pair holds the old and the new number.
     Retried(Vec<(TaskId, TaskId)>),
     /// A successful task's files may be corrupt, because two attempts ran in its directory at once.
     Overlapped(TaskId),
-    /// A person's total core time in the ledger.
+    /// A person's name and total core time, according to the master's usage accounting.
     CoreTimeUsed(String, muster_proto::Span),
     /// The capacity of a worker, or of a foreman's workers, has changed.
     Slots {
@@ -102,7 +102,7 @@ pub enum LogEvent {
         /// The sizes of the workers.
         workers: Vec<muster_proto::logs::event::LoggedWorkers>,
     },
-    /// An attempt has ended, and the task will run again.
+    /// An attempt has ended, and the task will run again under the same number.
     Repeated {
         task: TaskId,
         /// A one-word reason, such as `failed` or `interrupted`.
@@ -126,7 +126,7 @@ pub struct TaskWithOutcome {
     pub argv: Argv,
     /// The settings that the task shared with other tasks.
     pub template: Arc<Template>,
-    /// The task's own submitted inputs. Empty if the task succeeded.
+    /// The submitted inputs, excluding the template's. Empty if the task succeeded.
     pub inputs: Box<[InputFile]>,
     /// The total size of the task's own inputs, excluding the template's.
     pub input_bytes: u64,
@@ -282,7 +282,7 @@ impl LogEntry {
 }
 
 impl DurableState {
-    /// Returns the job description of an open task that was submitted as a batch job.
+    /// Returns the job description of an open task that was submitted with the emulated `sbatch`.
     pub(crate) fn batch_job(&self, task: TaskId) -> Option<&str> {
         self.templates
             .get(&self.open.get(&task)?.template)?

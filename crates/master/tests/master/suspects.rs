@@ -43,6 +43,7 @@ fn only_the_task_that_kills_its_workers_fails() {
             }
         }
     }
+    // The master waits for a second death, because a single death could be a coincidence.
     assert_eq!(deaths, 2);
     for outcome in harness.outcomes() {
         let given_up = OutcomeKind::GivenUp(Failure::LostTooOften);
@@ -61,6 +62,7 @@ fn reconnecting_worker_does_not_make_its_tasks_suspects() {
     let identity = peer(Role::Worker, "w1");
     let mut worker = harness.add_worker("w1", 2);
     let assigned = harness.take_assigned(worker);
+    // Each time, the worker comes back and still holds both tasks, so no death is counted.
     for _ in 0..5 {
         kill(&mut harness, worker);
         worker = harness.connect(&identity);

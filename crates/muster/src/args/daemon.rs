@@ -243,7 +243,7 @@ pub fn exit_with_parent(parent: Option<u32>) -> Result<(), DaemonError> {
      give {option}"
 )]
 pub struct NoParent {
-    /// The option to suggest for specifying a parent.
+    /// The option that the message suggests for naming the master or foreman.
     pub option: &'static str,
 }
 

@@ -52,7 +52,7 @@ pub struct HaltCondition {
 }
 
 impl HaltCondition {
-    /// Creates a condition that stops running tasks at the limit, as `--max-fails` does.
+    /// Creates the condition of `--halt now` and `--max-fails`, which stops running tasks too.
     pub fn now(limit: FailureLimit) -> HaltCondition {
         HaltCondition {
             limit,
@@ -60,7 +60,7 @@ impl HaltCondition {
         }
     }
 
-    /// Makes the master enforce this condition, so that it outlives the command.
+    /// Makes the master enforce this condition, so that it still applies after the command exits.
     pub fn add_to(self, plan: &mut RunPlan) {
         let limit = task::FailureLimit {
             // A random ID that groups the tasks of this command under one limit.

@@ -1,9 +1,8 @@
 //! The `--resume*` and `--dry-run` options of `run` and `submit`.
 //!
-//! A run is one invocation of `muster run` or `muster submit`. A local run starts its own master,
-//! and has an empty `start.master`. A resume consults this computer's records of earlier runs, and
-//! skips the tasks that need not run again. A predecessor is a task that another task waits for,
-//! for example because of `--after`.
+//! This computer keeps a record of each *run*, that is, each invocation of these commands. A resume
+//! uses the records to skip tasks that need not run again. For example, if 3 of 100 tasks failed,
+//! repeating the command with `--resume-failed` runs only those 3.
 
 use std::sync::Arc;
 
@@ -53,7 +52,8 @@ pub struct Replay {
     pub run: UnfinishedRun,
     /// Options given to `muster retry` that override the original command's options.
     pub changes: OptionChanges,
-    /// The run's dependencies, updated to each predecessor's latest retry.
+    /// The tasks that the run waits for (its predecessors), for example because of `--after`. A
+    /// predecessor that has been retried is replaced by its latest retry.
     pub dependencies: Vec<TaskDependency>,
     /// Predecessors that need not be waited for, because a later run has delivered their results.
     pub satisfied_predecessors: TaskSet,
@@ -82,6 +82,7 @@ impl PlanningArgs {
     pub fn override_options(&self, spec: &mut EnsembleSpec) {
         if let Some(Replay { changes, run, .. }) = &self.replay {
             if let Some(map) = &run.map {
+                // An empty master name means a local run, which starts its own master.
                 let hosts = if run.start.master.is_empty() {
                     TaskHosts::Own
                 } else {
@@ -95,8 +96,8 @@ impl PlanningArgs {
         }
     }
 
-    /// Returns what the tasks wait for. A retry does not resolve `last` or `here` again, because
-    /// they would now select other tasks.
+    /// Returns what the tasks wait for. A retry uses the recorded dependencies, because a selection
+    /// such as `--after last` would now mean other tasks.
     ///
     /// # Errors
     /// Fails if a selection is invalid, or the master is unreachable.
@@ -112,8 +113,8 @@ impl PlanningArgs {
         }
     }
 
-    /// Removes the tasks that a resume skips from `plan`, and returns them as `KeptTasks` because
-    /// their results are kept.
+    /// Completes `plan` with what is known from earlier runs. Removes and returns the tasks that a
+    /// resume skips, whose earlier results are kept.
     ///
     /// Also looks up the existing files that the remaining tasks start with: the outputs of their
     /// predecessors, and the files saved by earlier tasks that did not succeed.
@@ -223,7 +224,8 @@ impl PlanningArgs {
         spec: &EnsembleSpec,
         master: &MasterAddressArgs,
     ) -> Result<ExitCode, CommandError> {
-        // Adopted tasks are still at the master, so a real run would not submit them again.
+        // If the master still has tasks of an earlier run, a real run would adopt them instead of
+        // submitting them again.
         if let Some(tasks) = plan.leave_out_adopted() {
             eprintln!(" {tasks} of an earlier command would be adopted");
         }

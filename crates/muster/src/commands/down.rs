@@ -38,8 +38,8 @@ pub struct DownArgs {
     name: Option<String>,
 }
 
-/// Removes the pools (the batch jobs that run workers), then the foreman, then the master, because
-/// results flow in that order.
+/// Removes the pools (the batch jobs that run workers), then the foreman, then the master. Results
+/// flow in that direction, so each part can still pass its last results on.
 pub fn down(args: &DownArgs) -> Result<ExitCode, CommandError> {
     let Some(name) = args
         .name
@@ -120,7 +120,8 @@ enum RemoteMaster {
     KeepsRunning,
 }
 
-/// Makes this host's master the primary, and keeps its standby from taking over.
+/// Keeps the master on another host from taking over. If it has already taken over, it first hands
+/// the project back. If this host's master was installed with `--standby`, nothing is changed.
 fn hold_back_standby(master: &Daemon) -> Result<RemoteMaster, CommandError> {
     if master.has_argument("--standby") {
         return Ok(RemoteMaster::KeepsRunning);
@@ -200,7 +201,8 @@ fn build_restart_command(
     Ok(commands.join(" && "))
 }
 
-/// Stops the catalog that `muster up` started for a second project, once nothing else can need it.
+/// Stops the catalog once nothing can need it. `muster up` starts a catalog automatically when the
+/// user brings up a second project.
 fn remove_unused_catalog() -> Result<(), CommandError> {
     let catalog = Daemon::catalog()?;
     // The catalog is unused if it is the last service, has the default options, and no other host

@@ -135,7 +135,8 @@ impl PoolArgs {
 
 /// Prints a note if no foreman is running the site's pools.
 fn note_missing_foreman(site: &Site) {
-    // Check twice, because a foreman that has just started needs a moment to take the site's lock.
+    // A running foreman holds the site's lock, so there is no foreman if this command can take it.
+    // Check twice, because a foreman that has just started needs a moment to take the lock.
     let is_unlocked = || site.lock().is_some();
     let is_missing = is_unlocked() && {
         thread::sleep(2 * POLL_INTERVAL);

@@ -21,7 +21,7 @@ pub struct QueueInfo {
     pub open: QueueSize,
     /// The limit on `open`.
     pub open_max: QueueSize,
-    /// The requester's name if they have an owner's rights, and otherwise the project owner's name.
+    /// The name of the project's owner. A requester with an owner's rights gets their own name.
     pub owner: Option<String>,
 }
 
@@ -92,7 +92,7 @@ pub struct StateRange {
     pub range: TaskRange,
     /// The state that all tasks of the range share.
     pub state: KnownState,
-    /// Whether the outcomes wait for delivery.
+    /// Whether the tasks have outcomes that have not been delivered to a user yet.
     pub is_undelivered: bool,
     /// Whether the requester submitted the tasks.
     pub is_own: bool,
@@ -100,8 +100,8 @@ pub struct StateRange {
     pub changed: ChangedOutputs,
 }
 
-/// Whether a task's outputs were lost at their site and recomputed with different contents, which
-/// must be reported (guarantee M10).
+/// Whether a finished task's outputs have changed. If a site loses outputs that it was keeping, the
+/// task runs again, and may produce different contents. The user must be told (guarantee M10).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChangedOutputs {
     /// The outputs are unchanged.

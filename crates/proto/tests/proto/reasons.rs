@@ -1,5 +1,7 @@
-//! Tests that status notes and explanations are sent as typed values, with a fallback text for
-//! readers that do not know the type.
+//! Tests how *reasons* are sent: the notes in a status, and the lines that explain a task's state.
+//!
+//! Each reason is a `Sentence`, which is sent both as text and as a typed value. A reader that
+//! cannot decode the value falls back to the text. Peers before protocol version 10 get only text.
 
 use std::collections::BTreeSet;
 
@@ -88,7 +90,7 @@ fn version_10_golden_frames_decode_to_the_same_values() {
         FrameKind::InspectReply,
     ] {
         let frames = Vec::from_iter(
-            released_frames()
+            golden_frames()
                 .into_iter()
                 .filter(|frame| frame.kind() == kind),
         );
@@ -193,6 +195,7 @@ fn unknown_typed_value_falls_back_to_text() {
         },
         &mut known_kind,
     );
+    // A later release may add a field to a known variant.
     let with_further_field = [known_kind.clone(), vec![1]].concat();
     let mut field = Vec::new();
     tagged::append(
@@ -253,6 +256,7 @@ fn typed_value_with_control_character_is_refused() {
 
 #[test]
 fn the_longest_explanation_fits_a_frame() {
+    // Leave a few bytes for the variant number and the name's length.
     let name = "x".repeat(KIND_BYTES_MAX - 8);
     let lines = vec![Explanation::Submitter { name }.into(); EXPLAINED_MAX];
     let bytes = encoded(&ExplainReply { lines }.into());
@@ -288,12 +292,12 @@ fn frames() -> Vec<Frame> {
 
 /// Returns the frames with only the notes that the golden files have, which are the variants before
 /// `ExcludedBySites`.
-fn released_frames() -> Vec<Frame> {
-    let is_released = |kind: &NoteKind| !matches!(kind, NoteKind::ExcludedBySites { .. });
+fn golden_frames() -> Vec<Frame> {
+    let is_in_golden_files = |kind: &NoteKind| !matches!(kind, NoteKind::ExcludedBySites { .. });
     frames_with(
         note_kinds()
             .into_iter()
-            .take_while(is_released)
+            .take_while(is_in_golden_files)
             .map(Sentence::from)
             .collect(),
     )

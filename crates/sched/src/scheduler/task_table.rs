@@ -2,9 +2,9 @@
 //! (tasks with equal requirements), or the leases of its child (worker or foreman).
 //!
 //! A million tasks are common, so they are stored densely in one vector, at 48 bytes each. A task's
-//! number is its index in that vector. The lists are intrusive, so that any task can be unlinked in
-//! O(1). A hash table of task numbers (four bytes each, at most three quarters full) finds a task
-//! by its key.
+//! *number* in this file is its index in that vector, not its task id. The lists are intrusive, so
+//! that any task can be unlinked in O(1). A hash table, which is at most three quarters full, maps
+//! each task's key to its number.
 
 use std::hash::{Hash, Hasher};
 use std::num::NonZeroU32;
@@ -34,8 +34,8 @@ pub(super) enum SchedulingState {
     /// Waiting in its class's queue, which is sorted by `position`.
     Ready {
         position: u64,
-        /// A child that the task should not go to, identified by that child's `offer_period_id`
-        /// field.
+        /// The `offer_period_id` of a child that the task should not go to. That id changes when
+        /// the child withdraws its resources and offers them again, which ends the avoidance.
         avoid: Option<NonZeroU32>,
     },
     /// Leased to a child that has not reported its start.

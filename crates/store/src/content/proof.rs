@@ -130,8 +130,8 @@ impl PartsReader {
         self.next.is_none()
     }
 
-    /// Reads at least `bytes_min` bytes and at most one group more. Returns fewer bytes, possibly none,
-    /// at the end of the stream or if the next part has not arrived yet.
+    /// Reads whole hash pairs and groups until it has `bytes_min` bytes. Returns fewer bytes,
+    /// possibly none, at the end of the stream or if the next part has not arrived yet.
     ///
     /// # Errors
     /// Fails if the file cannot be read.
@@ -296,7 +296,7 @@ impl ContentStore {
     ///
     /// # Errors
     /// Returns [`ContentError::Absent`] if the object is missing, and [`ContentError::WrongDigest`]
-    /// if it is corrupt. A corrupt object is removed and counted.
+    /// if it is corrupt. A corrupt object is removed, and counted in `corrupt_found`.
     pub fn open_parts(
         &self,
         digest: Digest,

@@ -46,7 +46,7 @@ impl Upload {
             });
         }
         let guard = UploadGuard { store, expected };
-        // First set aside the disk space that is kept for the journal.
+        // Reserve disk space for the journal first, in case this upload fills the disk.
         guard.store.restore_reserve()?;
         let file = open_or_create(&guard.store.partial_dir())?
             .open_private(&file_name(expected.digest))?;

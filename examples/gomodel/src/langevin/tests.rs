@@ -1,3 +1,5 @@
+//! Tests the Langevin integrator on the protein ubiquitin, and on a short piece of it (`hairpin`).
+
 use super::*;
 use crate::tests::{hairpin, ubiquitin};
 use crate::vector::Vec3;
@@ -59,6 +61,7 @@ fn without_friction_energy_is_conserved() {
         assert!(
             drift.abs() < 1.0,
             "with a kinetic energy of {}, the total drifted by {drift}",
+            // Each bead's mean kinetic energy is 3/2 of the temperature.
             0.75 * native.len() as f64
         );
     }
@@ -80,6 +83,7 @@ fn a_diverging_integration_is_an_error() {
     let native = hairpin();
     let mut random = Random::seeded(1, 0);
     let mut state = State::native(&native, 0.5, &mut random);
+    // Two beads at the same position repel each other with an infinite force.
     state.beads[3] = state.beads[10];
     let error = integrate(
         &Field::of(&native),

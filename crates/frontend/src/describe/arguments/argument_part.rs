@@ -1,4 +1,5 @@
 //! The part of an argument that a placeholder stands for, exactly as GNU parallel computes it.
+//! For example, for `dir/a.txt`, `{/}` is `a.txt` and `{.}` is `dir/a`.
 
 use std::sync::Arc;
 
@@ -43,15 +44,16 @@ const SUFFIXES: [(&str, ArgumentPart); 13] = [
 ];
 
 impl ArgumentPart {
-    /// Splits the text between braces into a name or position, and the part that follows it.
+    /// Splits the text between braces into the argument's name or position, and the part that the
+    /// suffix selects. For example, `2/.` gives `2` and `BaseStem(1)`.
     pub(super) fn split(text: &str) -> (&str, ArgumentPart) {
         let mut suffixes = SUFFIXES.into_iter();
         let found = suffixes.find_map(|(suffix, part)| Some((text.strip_suffix(suffix)?, part)));
         found.unwrap_or((text, ArgumentPart::Whole))
     }
 
-    /// Like `of`, for a file whose path differs in the task's sandbox. `typed_path` is the path
-    /// that the user typed, and `sandbox_path` is the path in the sandbox.
+    /// Returns this part of the path of a file that the user typed as `typed_path`, and that the
+    /// task sees as `sandbox_path`.
     ///
     /// An edit applies to the typed path. If it changes only the file name, the result is next to
     /// `sandbox_path`. For example, with `/data/a.txt` typed and `a.txt` in the sandbox, `s/txt/csv/`

@@ -50,11 +50,13 @@ pub enum Column {
 pub struct Group {
     /// Never empty.
     pub columns: Vec<Column>,
-    /// Whether the columns come from a table. Options for lists do not apply to tables.
+    /// Whether the columns come from a table file, such as CSV. A table is already split into
+    /// columns, so `split_values` and `take_names` leave it alone.
     pub is_table: bool,
 }
 
-/// Groups of columns. There is a task for every combination of one row of each group; the last group varies fastest.
+/// The Cartesian product of the groups. A *combination* takes one entry from each group, and the
+/// last group varies fastest. By default, each combination is one task.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ArgumentSources {
     groups: Vec<Group>,
@@ -74,7 +76,7 @@ pub struct ArgumentSources {
 /// The arguments of one task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Row {
-    /// The row number, counted from 1.
+    /// The task's number, counted from 1.
     pub number: u64,
     /// The value from each column. Missing trailing values are omitted.
     pub values: Vec<String>,
@@ -437,12 +439,12 @@ impl ArgumentSources {
         // The last digit comes out first, so the row is built backwards.
         for mut remainder in combinations.rev() {
             for group in self.groups.iter().rev() {
-                let row = remainder % group.len();
+                let entry = remainder % group.len();
                 remainder /= group.len();
                 // Pad a missing value with an empty string if a later column has a value, so that
-                // positions do not shift.
+                // the later values keep their indices.
                 for column in group.columns.iter().rev() {
-                    values.extend(column.get(row).or((!values.is_empty()).then(String::new)));
+                    values.extend(column.get(entry).or((!values.is_empty()).then(String::new)));
                 }
             }
         }
@@ -531,9 +533,9 @@ pub fn split_command_line(
                 .map(|file| read_list(file, read, parse_list))
                 .collect::<Result<_, _>>()?,
         };
-        match separator.combination {
-            Combination::Product => groups.extend(columns.into_iter().map(Group::from)),
-            Combination::Zip => groups
+        match separator.mode {
+            CombineMode::Product => groups.extend(columns.into_iter().map(Group::from)),
+            CombineMode::Zip => groups
                 .last_mut()
                 .ok_or(InvalidArguments::Unlinked(separator.text))?
                 .columns
@@ -556,8 +558,8 @@ fn read_list(
     Ok(parse_list(&text))
 }
 
-/// Maximum length at which a comma-separated array is stored as a list. Larger arrays are computed
-/// on demand.
+/// Maximum length at which an array such as `1,5,9-12` is stored as a list. The values of a longer
+/// array are computed on demand.
 const LISTED_NUMBERS_MAX: u64 = 1_000_000;
 
 /// A word that begins a source, such as `:::`.
@@ -565,7 +567,7 @@ const LISTED_NUMBERS_MAX: u64 = 1_000_000;
 struct Separator {
     text: &'static str,
     from: ArgumentOrigin,
-    combination: Combination,
+    mode: CombineMode,
 }
 
 #[derive(Clone, Copy)]
@@ -575,7 +577,7 @@ enum ArgumentOrigin {
 }
 
 #[derive(Clone, Copy)]
-enum Combination {
+enum CombineMode {
     Product,
     Zip,
 }
@@ -585,22 +587,22 @@ impl Separator {
         Separator {
             text: ":::",
             from: ArgumentOrigin::Line,
-            combination: Combination::Product,
+            mode: CombineMode::Product,
         },
         Separator {
             text: ":::+",
             from: ArgumentOrigin::Line,
-            combination: Combination::Zip,
+            mode: CombineMode::Zip,
         },
         Separator {
             text: "::::",
             from: ArgumentOrigin::Files,
-            combination: Combination::Product,
+            mode: CombineMode::Product,
         },
         Separator {
             text: "::::+",
             from: ArgumentOrigin::Files,
-            combination: Combination::Zip,
+            mode: CombineMode::Zip,
         },
     ];
 

@@ -23,7 +23,7 @@ pub enum OptionValue {
     Number(f64),
     /// A boolean switch.
     Flag(bool),
-    /// A name and its value: a variable, or the name of an input and its source.
+    /// A name and its value, such as an environment variable, or an input's name and its path.
     Named(String, String),
 }
 

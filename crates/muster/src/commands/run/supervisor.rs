@@ -128,8 +128,9 @@ impl<'a> Supervisor<'a> {
     }
 
     /// Receives outcomes until every task has one, or too many have failed. Fails if another client
-    /// has collected one of the results (`run.taken`).
+    /// has collected one of the results.
     async fn collect_outcomes(&mut self, plan: RunPlan) -> Result<Completion, CommandError> {
+        // A resumed run may take over tasks that have already failed. The limit ignores them.
         let earlier_failures = match self.halt {
             Some(_) => plan.count_earlier_failures(self.client).await?,
             None => 0,
@@ -172,7 +173,8 @@ impl<'a> Supervisor<'a> {
     }
 
     /// Cancels the remaining tasks and waits for them. Stops waiting on another Ctrl-C, or if the
-    /// master does not answer.
+    /// master does not answer. `running` is set if the failure limit stopped the run, and says
+    /// whether running tasks may finish.
     async fn end_early(
         &mut self,
         running: Option<AtFailureLimit>,

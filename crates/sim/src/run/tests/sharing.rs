@@ -29,7 +29,8 @@ fn find_delays(workload: &Workload, ends: &[Vec<u64>]) -> Vec<String> {
             delays.push(format!("{metric}: {actual} s instead of {expected} s"));
         }
     };
-    // The whole workload may take 115% of the reference's time, and a submit's mean task 150%.
+    // Relative to the reference, the whole workload may take 115% of the time, and the tasks of
+    // each submit may take 150% on average.
     compare("the last task".to_owned(), 115, &|ends| {
         *ends.iter().flatten().max().unwrap()
     });
@@ -60,6 +61,7 @@ fn find_waste(workload: &Workload, report: &RunReport) -> Vec<String> {
         .sum();
     // Each dependent task may be returned twice, and once more per four urgent tasks.
     let extra_assignments = (dependent_count * (2 + urgent_count / 4)) as u64;
+    // Count the bytes that the masters send down to the sites.
     let links = report
         .links
         .iter()
@@ -163,6 +165,7 @@ fn gpus_limit_the_tasks_that_run_at_once() {
 #[test]
 fn a_task_fails_at_its_time_limit() {
     let report = simulate_with_overrides(ONE_WORKER, "time_limit=10min");
+    // All eight tasks end, but `received` counts only successful results.
     assert_eq!((report.received, report.tasks.len()), (0, 8));
     assert_near(report.tasks[0].ended_s, 600.0, 0.01);
 }
@@ -173,6 +176,7 @@ fn a_worker_starts_no_task_that_would_outlast_its_job() {
         ONE_WORKER,
         "tasks=24 time_limit=61min walltime=90min stays=1d",
     );
+    // A 90-minute job has time for one round of tasks. A second round would be cut off and rerun.
     assert_eq!(report.received, 24);
     assert!(report.tasks.iter().all(|task| task.attempts == 1));
 }
@@ -216,8 +220,8 @@ fn a_dependency_between_two_people_is_refused() {
     assert!(error.to_string().contains("another `submitter`"), "{error}");
 }
 
-/// Simulates one site. Each pool and each work table is given as comma-separated TOML keys. The
-/// work tables get the categories `c0`, `c1` and so on.
+/// Simulates one site. Each string holds the comma-separated keys of one `[[pool]]` or `[[work]]`
+/// table. The work tables get the categories `c0`, `c1` and so on.
 fn simulate_one_site(pools: &[&str], work: &[&str]) -> RunReport {
     let mut text = "[[master]]\nname = 'm'\n[[site]]\nname = 's'\n".to_owned();
     for (number, keys) in pools.iter().enumerate() {
