@@ -1,9 +1,10 @@
 //! Limits a task's disk space and number of files. Both are measured while the task runs, and once
 //! more after it exits.
 //!
-//! Inputs do not count. A sandbox (the task's working directory) may be an overlayfs mount with the
-//! inputs in its read-only lower layer; `Sandbox::lower_bytes` returns an input's size in that
-//! layer.
+//! The limits cover the task's sandbox (its working directory) and its temporary directory. An
+//! input counts only by how much it has grown, so its original size must be known. That size is
+//! looked up by inode. If the sandbox is an overlayfs mount, it can also come from the read-only
+//! lower layer, which holds the unchanged inputs.
 
 use std::collections::{BTreeSet, HashMap};
 use std::ffi::CString;
@@ -90,11 +91,11 @@ impl DiskQuota {
         )
     }
 
-    /// Measures the sandbox down to [`DEPTH_MAX`] levels. The task may change it meanwhile; files that vanish are not
-    /// counted.
+    /// Measures the sandbox down to [`DEPTH_MAX`] levels. The task may change it meanwhile; files
+    /// that vanish are not counted.
     fn measure(&self, sandbox: &Sandbox) -> io::Result<DiskUsage> {
         let mut usage = DiskUsage::default();
-        let read = |fd, path_with_suffix| OpenDirectory::read(fd, path_with_suffix, self.files_max);
+        let read = |fd, path| OpenDirectory::read(fd, path, self.files_max);
         let [sandbox_dir, temp_dir] = sandbox.measured_dirs()?;
         let mut dir_stack = vec![read(sandbox_dir, Some(Vec::new()))?, read(temp_dir, None)?];
         loop {

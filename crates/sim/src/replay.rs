@@ -1,7 +1,7 @@
 //! Builds a scenario from a real run, so that the run can be simulated under other conditions.
 //!
-//! A [`LoggedRun`] is built from a master's event log, and completed from the journal's
-//! [`JournaledRun`]. The caller reads the files.
+//! The main source is the master's event log, which becomes a [`LoggedRun`]. The master's journal
+//! becomes a [`JournaledRun`], which adds details that the log lacks. The caller reads both files.
 
 mod logged_run;
 mod platform;

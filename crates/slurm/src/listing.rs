@@ -19,6 +19,7 @@ use crate::spool::Run;
 /// A job with its state.
 #[derive(Debug)]
 pub struct JobWithState {
+    /// The job's number and description, and its array element if it is part of a job array.
     pub allocation: Allocation,
     /// The record of the job's latest task.
     pub record: TaskRecord,
@@ -67,7 +68,8 @@ pub async fn list_unfinished(client: &Client) -> Result<Vec<JobWithState>> {
     Ok(jobs_from_records(pages.into_iter().rev().flatten()))
 }
 
-/// Returns the task records in a range, except finished tasks that are not Slurm jobs.
+/// Returns the task records in a range that are Slurm jobs or unfinished. `list_unfinished` needs
+/// all unfinished tasks to know when to stop.
 async fn fetch_records(client: &Client, mut first: u64, last: u64) -> Result<Vec<TaskRecord>> {
     let mut relevant = Vec::new();
     while first <= last {
@@ -101,6 +103,8 @@ fn jobs_from_records(records: impl IntoIterator<Item = TaskRecord>) -> Vec<JobWi
         let Some(job) = cached.1.clone() else {
             continue;
         };
+        // A job's number is its task's ID. A job that was requeued after it ended has a new task
+        // but keeps its number, so the new record replaces the old one in `jobs`.
         let number = job.number.unwrap_or(record.task.0);
         let allocation = Allocation {
             number,

@@ -1,5 +1,6 @@
 //! Schedules a wavefront computation: a table in which each cell depends on its left, lower and
-//! diagonal neighbours.
+//! lower-left neighbours. Row 0 is at the bottom, so cell `(x, y)` needs `(x - 1, y)`, `(x, y - 1)`
+//! and `(x - 1, y - 1)`.
 
 use std::collections::BTreeSet;
 

@@ -113,7 +113,8 @@ impl Serialize for FinishedRun {
 }
 
 /// Deserializes a trailing field that is absent from older result logs, using the default on any
-/// error. A malformed field leaves unread bytes, which makes the decoder reject the frame.
+/// error. A malformed field is still detected: it leaves unread bytes, so the decoder rejects the
+/// whole entry.
 #[allow(clippy::unnecessary_wraps, reason = "serde calls it")]
 fn default_at_end<'de, D: serde::Deserializer<'de>, T: Deserialize<'de> + Default>(
     deserializer: D,

@@ -1,7 +1,10 @@
 //! Tests that every process of a task gets the full grace period between SIGTERM and SIGKILL.
 //!
-//! Each task runs the script `saver` (see `SAVER`), which pretends to save a checkpoint. The task's
-//! shell writes its PID to the file `shell`, and `saver` writes its PID to `ready`.
+//! Each task runs the script `saver` (see `SAVER`), which pretends to save a checkpoint. It prints
+//! `told` for each SIGTERM, and `saved` if it lives long enough to finish.
+//!
+//! The task's shell writes its PID to the file `shell`, and `saver` writes its PID to `ready`. A
+//! trailing `; :` keeps the shell from replacing itself with the last command.
 
 use super::*;
 

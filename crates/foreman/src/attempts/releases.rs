@@ -38,7 +38,7 @@ pub(crate) fn release_acknowledged(
     release_results(leases, cache, journal, spooled.collect(), out);
 }
 
-/// Cancels attempts, whether they are leased, being downloaded or spooled.
+/// Cancels attempts, including finished attempts whose results are being downloaded or are spooled.
 ///
 /// A result is kept if its attempt *overlapped*, that is, ran in the same directory at the same
 /// time as another attempt. The master must learn that the task's files may be corrupt.
@@ -153,9 +153,11 @@ pub(crate) fn return_unstarted(
     }
 }
 
-/// Gives a lease back to the parent unless its attempt has started. If a child holds the lease,
-/// only the child knows that, so it is sent a `Revise` frame. If the attempt is running, the child
-/// extends its limit to `time_limit` instead of returning it.
+/// Gives a lease back to the parent unless its attempt has started.
+///
+/// If a child holds the lease, only the child knows whether the attempt has started. The child
+/// therefore gets a `Revise` frame. It gives back a waiting attempt, and extends the time limit of
+/// a running attempt to `time_limit`.
 fn return_unless_started(
     leases: &mut SiteLeases,
     cache: &mut Cache,
@@ -180,6 +182,7 @@ fn return_unless_started(
                 links.outbox.revise(link, attempt, time_limit);
             }
         }
+        // The attempt has ended, and its result is being downloaded.
         None if lease.stage == LeaseStage::Arriving => {}
         None => leases.end_as_lost(cache, links, key, Loss::Returned),
     }

@@ -14,7 +14,7 @@ use crate::durable::journal::SpoolJournal;
 use crate::{Effect, Spool, SpoolEvent};
 
 /// The in-memory state for choosing between copies of a master. The latest process of each master
-/// is stored durably in the `Spool`.
+/// is recorded in the `Spool`, the foreman's durable state.
 #[derive(Debug)]
 pub(crate) struct MasterCopies {
     /// The foreman's start time.
@@ -39,8 +39,9 @@ impl MasterCopies {
         self.raising_epoch.remove(&link);
     }
 
-    /// Handles a master that has started from a copy of its state. If its epoch is too low to
-    /// replace the previous process, tells the master to raise the epoch.
+    /// Handles a master that has started from a copy of its state. A copy that took over after
+    /// this foreman first saw the known process should replace that process. If the copy's epoch
+    /// is not far enough ahead for that, the copy is told to raise it.
     pub fn note_copy(
         &mut self,
         now: Time,

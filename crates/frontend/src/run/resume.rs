@@ -1,6 +1,6 @@
-//! Decides what a resume does with each planned task. It *keeps* the earlier outcome, *adopts* an
-//! earlier task that is still at the master, or runs the task again. These rules make reruns
-//! correct and avoid repeated work (guarantee U2).
+//! Decides what happens to each task when the user repeats a command with a `--resume` option
+//! (guarantee U2). The new run either *keeps* the task's earlier outcome, *adopts* an earlier task
+//! that is still at the master and waits for its result, or runs the task again.
 //!
 //! Tasks are matched across runs by their *identity*, a digest of the command and its file names.
 //! Finished tasks are found in the local records, and open (unfinished) tasks at the master. The
@@ -84,8 +84,9 @@ impl Resume {
             BTreeMap::new(),
         );
         plan.start.is_resume = true;
-        // Tasks with low numbers keep their identity when the user reorders the arguments, so try
-        // all of them. A higher number is part of the identity, so try it only if it was recorded.
+        // Find the planned tasks that have run before. A task with a low number may have had
+        // another number then, because the user can reorder the arguments. A high number is part of
+        // the task's identity, so the task can only match if the records contain that number.
         let low_numbers = 1..=plan
             .ensemble
             .task_count()
@@ -398,13 +399,13 @@ impl Resume {
         let Decision {
             comparison,
             mut adoption,
-            joined_run: joined,
-            kept_counts: kept_parts,
+            joined_run,
+            kept_counts,
             ..
         } = decision;
         let mut kept = comparison.findings;
         kept.unnamed =
-            UnnamedChanges::find(plan, &self.earlier, &comparison.related_runs, &kept_parts)?;
+            UnnamedChanges::find(plan, &self.earlier, &comparison.related_runs, &kept_counts)?;
         kept.has_blocked_output =
             self.stored_outputs.has_changed && self.mode == Resumed::Unchanged;
         kept.warnings.append(&mut self.stored_outputs.warnings);
@@ -416,7 +417,7 @@ impl Resume {
         );
         // Join the earlier submit, so that the new tasks share its concurrency and rate limits with
         // the adopted tasks.
-        if let Some(key) = joined
+        if let Some(key) = joined_run
             .and_then(|run| self.earlier.runs[run].start.key)
             .filter(|_| plan.ensemble.has_shared_limits())
         {
@@ -444,7 +445,7 @@ struct Decision<'a> {
     adoption: Adoption,
     /// The digest of the options that all planned tasks share.
     options_digest: u64,
-    /// The index of a run whose tasks are adopted.
+    /// The index of a run whose tasks are adopted. The new tasks join it to share its limits.
     joined_run: Option<usize>,
     /// How many successful tasks are kept from each earlier run or retry.
     kept_counts: KeptCounts,
@@ -460,8 +461,8 @@ impl Decision<'_> {
         let identity = resume.planned_identities.get(&position);
         let history = identity.map(|identity| &resume.earlier.tasks[identity]);
         if let Some(state) = self.adopt_pending(position) {
-            // If the pending task was cancelled, go on, because an older success may still be
-            // valid.
+            // `Absent` means that the pending task was cancelled. An older success may then still
+            // be valid, which is checked below.
             if state != EarlierTask::Absent {
                 return false;
             }
@@ -623,11 +624,11 @@ impl Decision<'_> {
         state
     }
 
-    /// Marks a task of an earlier local run as recoverable, if its result may still be on this
-    /// host.
+    /// Marks a task as recoverable if a local run may have left its result on this host. Either the
+    /// task has no outcome yet, or its outputs were never written to their destinations.
     fn recover(&mut self, position: u64, history: &TaskHistory) {
         let (runs, start) = (&self.resume.earlier.runs, &self.plan.start);
-        let unplaced = history
+        let unwritten = history
             .end
             .as_ref()
             .and_then(|(outcome, submitted)| Some((outcome.kept.as_deref()?, submitted)));
@@ -638,7 +639,7 @@ impl Decision<'_> {
                 .iter()
                 .all(|run| run.start.job_log != start.job_log)
         };
-        let submitted = unplaced
+        let submitted = unwritten
             .map(|(_, submitted)| submitted)
             .or(history.open.as_ref().filter(is_last));
         if let Some(submitted) = submitted
@@ -654,7 +655,7 @@ impl Decision<'_> {
             );
             self.adoption
                 .unwritten_outputs
-                .extend(unplaced.map(|(kept, _)| (number, kept.clone())));
+                .extend(unwritten.map(|(outputs, _)| (number, outputs.clone())));
         }
     }
 
@@ -697,6 +698,7 @@ impl Decision<'_> {
         log: &LoggedEnds,
     ) -> (EarlierTask, Vec<String>) {
         let (resume, plan, logged) = (self.resume, self.plan, log.ends.get(&position).copied());
+        // `None` if the task has no record, and `Some(None)` if its record has no outcome.
         let recorded = history.map(|history| history.end.as_ref());
         let success = recorded
             .flatten()
@@ -706,7 +708,9 @@ impl Decision<'_> {
                 .earlier
                 .has_succeeded(&recorded_command(&plan.ensemble, position))
         };
+        // `None` means that the task has not finished.
         let has_succeeded = match recorded {
+            // Some outputs have not been written to their destinations yet.
             Some(Some((outcome, _))) if outcome.kept.is_some() => None,
             Some(outcome) if !log.is_explicit => outcome.map(|_| success.is_some()),
             // Ignore the log entry. The records know this command line but have no outcome for this

@@ -34,10 +34,12 @@ pub struct UnfinishedRun {
     succeeded: HashSet<u64>,
 }
 
-/// The positions of the tasks in a plan that a recorded run still needs.
+/// The tasks that a retry must run to complete a recorded run.
 #[derive(Debug)]
 pub(super) struct RestOfRun {
+    /// Identifies the run and this retry of it.
     pub part: RunPart,
+    /// The tasks' positions in the plan.
     pub rows: BTreeSet<u64>,
 }
 
@@ -133,8 +135,8 @@ impl UnfinishedRun {
     }
 }
 
-/// Counts the tasks that the interrupted `run` was going to repeat but did not reach. A resume
-/// would keep their outcomes from an earlier run.
+/// Counts the tasks that still have a result from an older run, because `run` was interrupted
+/// before it could repeat them. A resume would keep those older results.
 ///
 /// # Errors
 /// Fails if a record cannot be read.

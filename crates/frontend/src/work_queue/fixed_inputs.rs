@@ -1,7 +1,8 @@
 //! Lets an application reuse or delete an input as soon as `submit` returns.
 //!
-//! A queue hashes a file during `submit`, but uploads it slightly later. Small files are therefore
-//! copied into memory, and `submit` waits until the remaining files are uploaded.
+//! A queue hashes a file during `submit`, but uploads it slightly later. The contents must stay
+//! fixed in between. Small files are therefore copied into memory, and `submit` waits until the
+//! remaining files are uploaded.
 
 use std::collections::BTreeMap;
 use std::fs::{self, Metadata};

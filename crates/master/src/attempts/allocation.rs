@@ -38,7 +38,8 @@ impl CategoryUsage {
         self.tasks.is_multiple_of(TASKS_MIN) && (self.tasks / TASKS_MIN).is_power_of_two()
     }
 
-    /// Returns the allocation for new tasks. Memory and disk never exceed `requested`.
+    /// Returns the allocation for new tasks. Memory and disk never exceed the limits in
+    /// `requested`, where 0 means no limit.
     pub fn allocation(&self, mode: AllocationMode, requested: &Resources) -> Resources {
         let mut resources = *requested;
         if let Some(bytes) = self.memory.first_attempt_allocation(mode) {
@@ -189,6 +190,7 @@ mod tests {
                 .cores_milli,
             1_000
         );
+        // So far every task has used one core. This task uses 3.5 cores, which rounds up to 4.
         usage.add(&ResourceUsage {
             wall: Span::secs(10),
             cpu: Span::secs(35),

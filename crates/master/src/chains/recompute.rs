@@ -5,8 +5,9 @@
 //! the new version, the file is reported as a *mixed input*.
 //!
 //! A disconnected site may still reconnect with its outputs, so the master waits before it
-//! recomputes them. For an output that took an hour to compute, it waits an hour, so waiting at
-//! most doubles the delay. It waits at least as long as a disconnected foreman keeps its leases.
+//! recomputes them. It waits as long as the output took to compute, so that waiting in vain costs
+//! no more time than the rerun itself. However, the wait is never shorter than the time for which a
+//! disconnected foreman keeps its leases.
 
 use std::sync::Arc;
 
@@ -100,8 +101,8 @@ pub(crate) fn plan_recomputation(
     })
 }
 
-/// Returns the input that an attempt lacked, if it is a site output that is still kept or can be
-/// recomputed.
+/// Returns the input that an attempt lacked, if it is a site output that a site still stores or
+/// that can be recomputed.
 pub(crate) fn missing_site_output(
     state: &DurableState,
     task: TaskId,
@@ -207,6 +208,6 @@ pub(crate) fn recompute_note(state: &DurableState) -> Option<NoteKind> {
     (tasks > 0).then_some(NoteKind::Recomputing { tasks })
 }
 
-/// The maximum number of status notes on changed outputs. `muster explain` and the event log show
-/// all of them.
+/// The maximum number of status notes on mixed inputs. `muster explain` and the event log show
+/// every mixed input.
 const MIXED_INPUT_NOTES_MAX: usize = 8;

@@ -18,6 +18,8 @@ use crate::harness::{Harness, peer, template};
 fn a_submit_has_its_tasks_and_rows_after_a_restart_and_a_retry() {
     let mut harness = Harness::new();
     let user = harness.add_user();
+    // Four frames: tasks 1 and 2 begin submit 1, task 3 joins it, task 4 goes to submit 2, and
+    // tasks 5 and 6 join submit 1 with explicit rows.
     let begins = Some(b"note".to_vec());
     send(
         &mut harness,
@@ -57,13 +59,14 @@ fn a_submit_has_its_tasks_and_rows_after_a_restart_and_a_retry() {
     let found = query(&mut harness, user, Some(1), 1).expect("the master has the submit");
     assert_eq!(found.note, b"note");
     // Tasks 1 to 3 have rows 0 to 2, and tasks 5 and 6 asked for rows 9 and 7. Task 7 is the retry
-    // of task 2, so it inherits row 1.
+    // of task 2, so it inherits row 1. The tuples are `(first task, first row, count)`.
     assert_eq!(
         row_ranges(&found),
         [(1, 0, 3), (5, 9, 1), (6, 7, 1), (7, 1, 1)]
     );
     let found = query(&mut harness, user, None, 4).expect("the master has the submit");
     assert_eq!((found.key, row_ranges(&found)), (key(2), vec![(4, 0, 1)]));
+    // The explanation counts from 1, so row 9 is number 10.
     assert!(
         harness
             .explain(5)
@@ -82,6 +85,7 @@ fn submit_keys_are_per_user_and_can_be_restarted() {
     send(&mut harness, owner, submit_frame(1, 2));
     assert_eq!(query(&mut harness, carol, Some(1), 1), None);
     assert_eq!(query(&mut harness, carol, None, 1), None);
+    // Carol begins a submit with the same key, which leaves the owner's submit unchanged.
     let begins = Some(Vec::new());
     send(
         &mut harness,
@@ -97,6 +101,7 @@ fn submit_keys_are_per_user_and_can_be_restarted() {
             .map(row_ranges),
         Some(vec![(1, 0, 2)])
     );
+    // When the owner begins afresh, the submit loses its earlier tasks.
     send(
         &mut harness,
         owner,
@@ -136,6 +141,7 @@ fn old_submits_are_forgotten_unless_the_master_has_their_tasks() {
     let mut harness = Harness::new();
     let user = harness.add_user();
     send(&mut harness, user, submit_frame(0, 1));
+    // Overfill the table with finished submits that have large notes. Submit n has task n + 1.
     let count = (SUBMITS_BYTES_MAX / SUBMIT_NOTE_BYTES_MAX) as u64 + 1;
     for key_number in 1..=count {
         let begins = Some(vec![0; SUBMIT_NOTE_BYTES_MAX]);

@@ -179,9 +179,11 @@ async fn refresh_addresses(addresses: &mut Vec<SocketAddr>, parent: &Parent) {
 /// Shared state that decides whether a link to a parent is kept.
 #[derive(Clone)]
 struct LinkRules {
+    /// Whether to close the link to a parent that is removed from `Parents::wanted`.
     closes_unwanted: bool,
     connected_parents: watch::Sender<BTreeSet<Peer>>,
     project_rules: watch::Receiver<ProjectRules>,
+    /// The addresses of the catalog, the service in which masters are looked up by project.
     catalog: watch::Receiver<Vec<String>>,
 }
 
@@ -238,7 +240,9 @@ impl LinkRules {
             return Some(format!("the rules of this site exclude {peer}"));
         }
         if self.connected_parents.borrow().contains(&peer) {
-            // The parent is already connected at another address. Keep this address as a fallback.
+            // The parent is already connected at another address, so wait until that link ends. If
+            // the addresses belong to two copies of a master, `compare` disconnects the copy that
+            // has been replaced.
             link.close(CloseCode::Done);
             context
                 .masters
@@ -374,7 +378,8 @@ async fn close_when_excluded(link: Link, mut rules: watch::Receiver<ProjectRules
     }
 }
 
-/// Closes a link when its parent is no longer listed, if `closes_unwanted`. Returns when the link has ended.
+/// Closes a link when its parent is no longer listed, if `closes_unwanted`. Returns when the link
+/// has ended.
 async fn close_when_unwanted(
     link: Link,
     mut target: watch::Receiver<Option<Parent>>,

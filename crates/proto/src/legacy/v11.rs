@@ -47,6 +47,7 @@ pub(crate) fn earlier_frame(frame: &Frame) -> Option<Frame> {
 
 /// Maps a daemon-to-daemon frame added in version 12 to its closest older equivalent.
 pub(super) fn replace_unknown_frame(frame: &Frame) -> Option<Frame> {
+    // Both `Revise` and `Recall` make the receiver give back attempts that have not started.
     if let Frame::Revise(frame) = frame {
         return Some(
             Recall {

@@ -1,8 +1,8 @@
 //! Frames for reserves. A reserve is a set of waiting tasks that a site may start while its master
 //! is unreachable, so that the site keeps working (guarantee F8).
 //!
-//! A pool starts workers as batch jobs or over ssh. A template holds the settings that many tasks
-//! share.
+//! The site's foreman offers to hold a reserve with `ReserveOffer`. The master then adds and
+//! withdraws tasks with `Reserve` frames.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,7 +20,7 @@ use crate::task::Template;
 use crate::text::quantity::counted;
 use crate::{Epoch, MasterId, Resources, Span, TaskId, TemplateId};
 
-/// A foreman's request for a reserve, which applies to each of its masters.
+/// A foreman's offer to hold a reserve. The same offer applies to each of its masters.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReserveOffer {
     /// How long the reserve should keep the site busy.
@@ -31,11 +31,12 @@ pub struct ReserveOffer {
     pub cores_milli_max: Option<u64>,
     /// The people whose tasks the site runs.
     pub people: ServedPeople,
-    /// The size that each pool of the site may reach.
+    /// The size that each of the site's worker pools may reach.
     pub pools: Vec<PoolLimit>,
 }
 
-/// The maximum size of a pool. A resource is `None` if the pool does not fix it.
+/// The maximum size of a pool, a group of workers that are started as batch jobs or over ssh. A
+/// resource is `None` if the pool does not specify it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PoolLimit {
     /// The number of workers, including connected workers.
@@ -48,8 +49,8 @@ pub struct PoolLimit {
     pub gpus: Option<u32>,
 }
 
-/// Changes a site's reserve. A master sends this frame only to a foreman that has asked for a
-/// reserve.
+/// Changes a site's reserve. A master sends this frame only to a foreman that has sent a
+/// `ReserveOffer`.
 ///
 /// The site also takes this frame as confirmation that the master has received its reports of lost
 /// attempts. A master may therefore send a frame that changes nothing.
@@ -74,7 +75,7 @@ pub struct Reserve {
 /// Tasks for a reserve, with all their templates. Also a part of the foreman's journal format.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReserveBatch {
-    /// The templates that the tasks refer to.
+    /// The templates (shared settings) that the tasks refer to.
     pub templates: BTreeMap<TemplateId, Arc<Template>>,
     /// The tasks, in scheduling order.
     pub tasks: Vec<Assigned>,
@@ -133,7 +134,8 @@ pub enum ReserveState {
 
 impl PoolLimit {
     /// Returns how many tasks with this request the pool can run at full size. If the pool does not
-    /// fix its workers' cores or GPUs, each worker is assumed to have enough for `default_slots` tasks.
+    /// specify its workers' cores or GPUs, each worker is assumed to have enough for
+    /// `default_slots` tasks.
     pub fn slots(&self, request: &Request, default_slots: u32) -> u64 {
         let task = request.resources;
         let shape = Resources {

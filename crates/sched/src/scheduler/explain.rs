@@ -1,9 +1,7 @@
-//! Read-only queries about queues and children. The main query, `explain_wait`, tells `muster
-//! explain` why a task waits.
+//! Read-only queries about the scheduler's queues and its children (workers and foremen).
 //!
-//! A child is a worker or foreman, and a shape is one worker's cores, memory, disk and GPUs. A
-//! class is a queue of tasks with equal requirements. Counted resources are named quantities such
-//! as licences.
+//! The main query, `explain_wait`, tells `muster explain` why a task waits. Tasks with equal
+//! requirements form a *class* and share a queue, so most reasons apply to a whole class.
 
 use std::collections::BTreeMap;
 
@@ -22,12 +20,13 @@ use super::task_table::SchedulingState;
 pub enum WaitReason {
     /// No child can be given work.
     NoChild,
-    /// The task's request fits no shape of any child.
+    /// The task's request fits no worker's *shape*: its cores, memory, disk and GPUs.
     NothingFits {
         /// The shape that lacks the fewest kinds of resource. Ties go to the largest shape.
         nearest: Option<Resources>,
     },
-    /// No child that is large enough has the counted resources that the task needs.
+    /// No child that is large enough has the *counted resources* that the task needs. These are
+    /// named quantities, such as licences.
     NoCountedResources,
     /// The project has less of a counted resource than the task needs.
     ProjectHasTooFew,
@@ -257,6 +256,7 @@ impl Scheduler {
         let task_class = self.classes.get(self.tasks.get(task).class);
         let mut ahead = TasksAhead::default();
         for rank in self.order.open().iter().filter(|rank| {
+            // `master` and `project_share` both hold a project's index.
             rank.master == task_class.project_share && rank.supply <= task_class.supply
         }) {
             let queue = &self.classes.get(rank.class).queue;
@@ -328,7 +328,7 @@ impl Scheduler {
         number.is_some_and(|number| self.children.get(number).has_name_among(excluded))
     }
 
-    /// Returns the workers of all children that have counted resources.
+    /// Returns the workers that have counted resources, across all children.
     pub fn counted_workers(&self) -> impl Iterator<Item = &CountedWorker> {
         self.children
             .iter()

@@ -5,15 +5,17 @@
 //! reservation, further narrow tasks would take each core that becomes free, and the wide task
 //! would never start.
 //!
-//! A class is a queue of tasks with equal requirements, and it is blocked if it found no slot. If
-//! three of a blocked class's tasks are ahead of the task that is about to start, the class
-//! reserves up to three workers. It prefers the workers with the earliest opening, the predicted
-//! time at which enough resources are free. In the gap until then, a later task may still start on
-//! a reserved worker (backfill) if it will finish in time, or if it fits alongside the wide task.
+//! Tasks with equal requirements wait in one queue, called a class. A class that finds no slot is
+//! *blocked*. It reserves a worker only when a lower-ranked task is about to start there, so the
+//! scheduler spends no time on full workers. The class may reserve one worker for each of its
+//! tasks that would be overtaken.
 //!
-//! A worker is reserved only when a later task is about to start there, so busy workers cost
-//! nothing. A foreman makes its own reservations. A wide task is therefore sent to a foreman even
-//! if the site is full, which is called a hand-over.
+//! The class prefers the workers with the earliest *opening*, the predicted time at which enough
+//! resources are free. In the gap until then, a lower-ranked task may still start on a reserved
+//! worker (backfill) if it will finish in time, or if it fits alongside the wide task.
+//!
+//! The workers of a site can only be reserved by the site's foreman, which must have the wide task
+//! to do so. The task is therefore sent there even if the site is full. This is a *hand-over*.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -104,7 +106,7 @@ impl Reservations {
         })
     }
 
-    /// Takes a worker whose reservation has ended.
+    /// Takes a worker whose reservation has ended, or that is due for another try at backfill.
     pub fn pop_released(&mut self) -> Option<u32> {
         self.released.pop()
     }
@@ -209,10 +211,11 @@ impl Scheduler {
         true
     }
 
-    /// Makes room for the first blocked class. Prefetched tasks already wait at a child and take
-    /// every slot as soon as it is free, so the blocked class would never start there. If the child
-    /// is a worker, it is therefore reserved and asked to return those tasks. A foreman gets a
-    /// hand-over.
+    /// Keeps prefetched tasks from starving the first blocked class. Such tasks already wait at a
+    /// child, and take every slot as soon as it is free.
+    ///
+    /// Picks one child where this happens. A worker is reserved and asked to return its prefetched
+    /// tasks. A foreman gets a hand-over.
     pub(super) fn displace_prefetched(&mut self) {
         let Some(&class) = self.pass.blocked.first() else {
             return;
@@ -304,8 +307,8 @@ impl Scheduler {
 
     /// Returns how long a worker must stay free for a task of `class` to be backfilled there.
     ///
-    /// If the run time is unknown, a single task may try a gap of at least `PROBED_GAP_MIN`.
-    /// Otherwise the run time might stay unknown until the gap is over.
+    /// If the class's run time is unknown, a single task may start in a gap of at least
+    /// `PROBED_GAP_MIN` to measure it. Without this probe, even a long gap might stay unused.
     fn backfill_time(&self, class: u32) -> Option<Span> {
         let may_probe = self.classes.get(class).leased == 0;
         self.run_time_bound(class)

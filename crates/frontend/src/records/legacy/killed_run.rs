@@ -1,7 +1,8 @@
 //! Finds the tasks that an earlier release's `muster run --on` left at a master when it was killed.
 //!
 //! The master stores the tasks of one command as a *submit*, identified by a key. Those releases
-//! derived the key from the job log file, and stored a digest of each task at the master.
+//! derived the key from the job log file, and stored a digest of each task at the master. A run
+//! may also have listed its tasks in a local `ResumeFile`, so both places are searched.
 
 use std::collections::BTreeMap;
 use std::fs::{File, TryLockError};
@@ -71,16 +72,13 @@ pub(crate) async fn find_open_tasks(
                 .readable_tasks(&mut files, position..position + 1)?
                 .value
                 .tasks;
-            let row_override = ensemble
+            // A row may override the shared resources and time limits.
+            let row_template = ensemble
                 .request_of(position)
                 .map(|request| request.apply(&template));
-            let row_override = row_override.as_ref().map(TaskDigests::of);
+            let row_digests = row_template.as_ref().map(TaskDigests::of);
             if current_tasks.iter().any(|(_, task)| {
-                row_override
-                    .as_ref()
-                    .unwrap_or(&shared_digests)
-                    .digest(task)
-                    == rows.digest
+                row_digests.as_ref().unwrap_or(&shared_digests).digest(task) == rows.digest
             }) {
                 unmatched.remove(*matched.entry(position).or_insert(rows.first));
             }

@@ -1,16 +1,19 @@
 //! The congestion window for a distant peer: the measured delivery rate times the round trip.
 //!
-//! The design follows BBR. However, quinn derives its pacing rate from the window, so the window
-//! alone has to keep the bottleneck's queue short. Time is counted in *rounds*: a round ends when a
-//! packet sent during that round is acknowledged.
+//! The design follows BBR. BBR also sets a pacing rate, but our QUIC library, quinn, derives that
+//! rate from the window. The window alone therefore has to keep the bottleneck's queue short.
+//!
+//! Time is counted in *rounds*: a round ends when a packet sent during that round is acknowledged.
+//! The window doubles each round in `Startup`, matches the measured rate in `Cruise`, and is 25 %
+//! larger in `Probe`, to find out whether the path can carry more data.
 //!
 //! ```text
 //! Startup --rate is flat, or loss--> Cruise --six rounds--> Probe --rate has grown--> Probe
 //!                                      ^------rate is flat, or loss------'
 //! ```
 //!
-//! Packet loss below 2 % is treated as noise. Higher loss sets a ceiling on the window, which
-//! probes raise slowly.
+//! Packet loss below 2 % is treated as noise. Higher loss sets a ceiling on the window. Later
+//! probes slowly raise that ceiling.
 
 use std::time::Duration;
 

@@ -1,4 +1,7 @@
 //! Tests for reading task arguments from CSV and TSV tables.
+//!
+//! Expected rows are written with spaces between fields and `|` between rows, as in `1 10|2 20`.
+//! The prefix `u1_` refers to guarantee U1 in docs/reference/guarantees.md.
 
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
@@ -9,7 +12,7 @@ use crate::describe::arguments::ArgumentSources;
 
 #[test]
 fn unambiguous_tables_are_read_without_warnings() {
-    // Each case: the table, the columns that the command uses, and the rows joined by `|`.
+    // Each case: the table, the columns that the command uses (by name or number), and the rows.
     for (text, names, expected) in [
         ("a,b\n1,10\n2,20\n3,30\n", "a", "1 10|2 20|3 30"),
         // A first row of numbers is data, not a header.
@@ -159,6 +162,7 @@ const AMBIGUOUS_CASES: &[AmbiguousCase] = &[
     ),
     ("x,NA\ny,1\n", "1", Some("y 1"), "--header none", "x NA|y 1"),
     (
+        // The last row looks like totals.
         "a,b\nx,1\ny,2\nTotal,3\n",
         "a",
         Some("x 1|y 2|Total 3"),
@@ -175,6 +179,7 @@ const AMBIGUOUS_CASES: &[AmbiguousCase] = &[
     ),
     // The separator is unclear.
     ("id n\nx 1\n", "1", Some("x 1"), "--colsep ' '", "x 1"),
+    // `parse_option` expands a bare `--colsep` to `--colsep ';' --header 2`.
     ("a\nb,c\nd,e\n", "1", None, "--colsep", "d,e"),
 ];
 
