@@ -8,7 +8,8 @@ use crate::fixture::{Fixture, run_to_end};
 use crate::wait::LONG;
 
 /// Returns a script that briefly holds one of `count` locks, and prints its name. The locks are
-/// directories named `PREFIX.1`, `PREFIX.2` and so on. The script fails if all locks are taken.
+/// directories named `PREFIX.1`, `PREFIX.2` and so on. The script fails if all locks are taken,
+/// which means that more than `count` tasks run at once.
 fn lock_script(lock_prefix: &str, count: u32) -> String {
     format!(
         "for n in $(seq {count}); do mkdir {lock_prefix}.$n 2> /dev/null || continue; \
@@ -51,6 +52,7 @@ fn the_licences_of_a_project_are_shared_by_its_sites() {
         &format!("--master {master} --resource licence=1"),
         &script,
     );
+    // Tasks did overlap, so the limit was not met merely by running one task at a time.
     assert!(locks.len() > 1, "{locks:?}");
 }
 

@@ -65,6 +65,7 @@ pub fn join_with_free_name(
         {
             break;
         }
+        // Truncate the base name, so that the result fits the limit of 64 bytes.
         result = join_as(
             dir,
             token,

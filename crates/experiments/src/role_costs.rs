@@ -38,9 +38,9 @@ pub struct RoleCosts {
     pub seconds: f64,
     /// CPU time per task, when tasks finish one at a time.
     pub task_us: f64,
-    /// CPU time per task, when many tasks finish at once.
+    /// CPU time per task, when every worker finishes a task at the same time.
     pub burst_task_us: f64,
-    /// CPU time per task of a large batch.
+    /// CPU time per task, when a single worker runs a large batch of tasks.
     pub batch_task_us: f64,
     pub waiting_task_bytes: f64,
     pub file_us: f64,
@@ -234,9 +234,11 @@ impl CostMeter {
         self.costs_with(((master.burst_task_us - master.batch_task_us) / 3.0).max(0.0))
     }
 
-    /// Derives the parameters from the cost of one message. A task that finishes alone costs the
-    /// base cost, five messages (three for its worker, two for its client) and two wake-ups of the
-    /// master, which gives the cost of a wake-up.
+    /// Derives the parameters from the cost of one message.
+    ///
+    /// The cost of waking the master is solved from the cost of a task that finishes alone:
+    /// `task_us = batch_task_us + 5 * message + 2 * wake_up`. Three of the messages are exchanged
+    /// with the worker, and two with the client.
     fn costs_with(&self, message_us: f64) -> Result<Costs, SystemError> {
         let (master, span) = (&self.roles[0], |us: f64| Span(us.round() as u64));
         Ok(Costs {
@@ -308,14 +310,13 @@ impl CostMeter {
 
     /// Ends a phase and calls `record` with each role's CPU microseconds per item.
     fn end_phase(&mut self, phase: &Phase, items: f64, record: fn(&mut RoleCosts, f64)) {
-        // `phase.0` is a clock that started with the phase, and `phase.1` holds each role's CPU
-        // seconds at that time.
-        let connection_s = Span(phase.0.now().0).as_secs_f64() * f64::from(self.workers);
+        let Phase(clock, cpu_s_at_start) = phase;
+        let connection_s = Span(clock.now().0).as_secs_f64() * f64::from(self.workers);
         for ((role, cpu_s), cpu_s_before) in self
             .roles
             .iter_mut()
             .zip(self.federation.cpu_seconds())
-            .zip(phase.1)
+            .zip(*cpu_s_at_start)
         {
             record(
                 role,
@@ -340,8 +341,8 @@ impl CostMeter {
 /// a core that this master gets.
 ///
 /// The cost of a message is measured while the master is saturated. Each task then needs two
-/// messages: its report and the next lease. Keep-alives are included in this cost, because they are
-/// far more expensive when measured on an idle master.
+/// messages: its report and the next lease. This cost also covers keep-alives. They get no separate
+/// `connection` cost, because that is measured on an idle master, where they cost far more.
 pub async fn measure_slow_master(dir: &Path) -> Result<SlowMaster, CommandError> {
     let mut meter = CostMeter::start(dir, 0, 200).await?;
     meter.measure_tasks(Span::secs(3)).await?;

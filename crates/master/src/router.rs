@@ -4,19 +4,19 @@
 //! Its fields are private to this module, so a component can access only its arguments. When one
 //! component needs another to act, it returns a value that the router handles.
 //!
-//! | file | routes |
+//! | file | handles |
 //! |---|---|
-//! | `inputs` | each input and frame to its handler |
-//! | `turn` | the tick at the end of a turn |
-//! | `links` | connections, offers and inventories of children |
-//! | `submits` | new tasks, keys and retries |
+//! | `inputs` | the dispatch of each input and frame |
+//! | `turn` | the deferred work after a batch of inputs |
+//! | `links` | connections to children (workers and foremen), their offers and inventories |
+//! | `submits` | new tasks, idempotency keys and retries |
 //! | `reports` | reports of attempts, and the files of results |
-//! | `outcomes` | the ends of tasks, to all parts that must hear of them |
-//! | `overlaps` | reports of in-place attempts that ran at the same time |
-//! | `site_files` | site outputs that are wanted, found or lost |
-//! | `sleep` | the time for which the process was suspended, to the waits for sites |
-//! | `usage` | the time of attempts and batch jobs, to the ledger |
-//! | `questions` | questions of users, to the views |
+//! | `outcomes` | notifying the components that a task has ended |
+//! | `overlaps` | attempts that ran in the user's directory at the same time |
+//! | `site_files` | files that are kept at sites, and the tasks that wait for them |
+//! | `sleep` | extending the timeouts of sites after this process was suspended |
+//! | `usage` | accounting for core time |
+//! | `questions` | read-only queries |
 
 mod inputs;
 mod links;
@@ -61,6 +61,7 @@ pub struct Master {
     project: Option<ProjectIdentity>,
     journal: MasterJournal,
     users: Users,
+    /// The dependencies between tasks.
     chains: Chains,
     attempts: Attempts,
     files: Files,
@@ -218,7 +219,8 @@ impl Master {
 
     fn may_lease(&self) -> bool {
         // Pause leasing while a large `muster update` is applied in batches. Otherwise the tasks of
-        // later batches could start with their old options.
+        // later batches could start with their old options. Also pause while tasks are being
+        // cancelled because of the `--max-fails` limit.
         !self.is_draining
             && !self.is_stalled
             && self.users.updates.is_empty()

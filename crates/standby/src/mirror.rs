@@ -25,8 +25,8 @@ pub(crate) struct Mirror {
     last_report_at: Time,
     /// When the standby last stored something or was fully caught up.
     last_progress_at: Time,
-    /// The standby's count of items stored over the current link. A change in this count shows that
-    /// the standby is making progress.
+    /// The standby's count of items (such as records and files) stored over the current link. A
+    /// change in this count shows that the standby is making progress.
     stored_item_count: u64,
 }
 
@@ -135,8 +135,8 @@ impl Mirror {
 
 /// How long acknowledgements wait for a standby that responds but stores nothing.
 const STALL_TIMEOUT: Span = Span::secs(10);
-/// Mirroring becomes synchronous once a catch-up round takes at most this long. Waiting for the
+/// Replication becomes synchronous once a catch-up round takes at most this long. Waiting for the
 /// standby then delays acknowledgements by at most the same time.
 const SHORT_ROUND: Span = Span::secs(1);
-/// After this many catch-up rounds, mirroring becomes synchronous even if that slows the primary.
+/// After this many catch-up rounds, replication becomes synchronous even if that slows the primary.
 const ROUNDS_MAX: u32 = 8;

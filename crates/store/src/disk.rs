@@ -165,7 +165,7 @@ pub(crate) mod fault {
     thread_local! {
         static PLAN: Cell<Option<(Plan, rustix::io::Errno)>> = const { Cell::new(None) };
         // The number of wrapped calls since `with` started.
-        static STEPS: Cell<u32> = const { Cell::new(0) };
+        static CALL_COUNT: Cell<u32> = const { Cell::new(0) };
     }
 
     /// Runs `operation`, and makes the wrapped system calls selected by `plan` fail with `errno`.
@@ -176,16 +176,16 @@ pub(crate) mod fault {
         errno: rustix::io::Errno,
         operation: impl FnOnce() -> T,
     ) -> (T, u32) {
-        STEPS.set(0);
+        CALL_COUNT.set(0);
         PLAN.set(Some((plan, errno)));
         let result = operation();
         PLAN.set(None);
-        (result, STEPS.get())
+        (result, CALL_COUNT.get())
     }
 
     pub(super) fn inject_fault() -> io::Result<()> {
-        let call_index = STEPS.get();
-        STEPS.set(call_index + 1);
+        let call_index = CALL_COUNT.get();
+        CALL_COUNT.set(call_index + 1);
         match PLAN.get() {
             Some((Plan::Once(failing_index), errno)) if failing_index == call_index => {
                 Err(errno.into())

@@ -121,8 +121,8 @@ fn clean_nested(makeflow: &Makeflow, nesting: &Nesting) -> Result<(), CommandErr
 
 /// Removes the log, except for the entries of unfinished tasks, which a master may still hold.
 ///
-/// The next run must cancel those tasks. It reuses a task only if the entry's key matches a hash of
-/// the task's inputs, so each key is replaced by "cleaned", which matches no hash.
+/// The next run needs these entries to cancel the tasks. However, it would reuse a task whose entry
+/// has the hash of the task's inputs as its key. Each key is therefore replaced by "cleaned".
 fn remove_log(path: &Path) -> Result<(), FileError> {
     let logged = log::read(&String::from_utf8_lossy(
         &fs::read(path).unwrap_or_default(),

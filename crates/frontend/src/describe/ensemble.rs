@@ -1,9 +1,10 @@
 //! An ensemble: the tasks that one `muster run` or `muster submit` command line expands to.
 //!
-//! Each *row* of arguments becomes a task, and the *template* holds what all tasks share. A task
-//! has a fixed row *number*, counted from 1, and a *position*, counted from 0, which changes with
-//! selection and shuffling. Tasks are built in batches, so an ensemble of any size needs little
-//! memory.
+//! For example, `gzip {} ::: a b c` has three *rows* of arguments, and each row becomes a task.
+//! Rows have fixed *numbers*, counted from 1. A task's *position* is its current index: if only `c`
+//! is selected, its task has number 3 and position 0.
+//!
+//! The *template* holds what all tasks share. The rest is built in batches, to bound memory use.
 //!
 //! A task runs in a *sandbox*, a fresh directory with copies of its inputs, or else *in place*, in
 //! the user's own directory. An argument that names an existing file makes that file an input;
@@ -236,7 +237,7 @@ impl Ensemble {
         Ok(ensemble)
     }
 
-    /// Returns whether the tasks are shell commands for the default shell.
+    /// Returns whether the tasks are shell commands for the default shell, preferably Bash.
     pub fn prefers_bash(&self) -> bool {
         self.settings.prefers_bash
     }
@@ -247,8 +248,8 @@ impl Ensemble {
     }
 
     /// Keeps only the tasks at these positions, in this order. The tasks keep their numbers.
-    pub fn select(&mut self, rows: Vec<u64>) {
-        self.sources.select(rows);
+    pub fn select(&mut self, positions: Vec<u64>) {
+        self.sources.select(positions);
     }
 
     /// Leaves out the tasks at these positions, counted from 0. The other tasks keep their numbers.
@@ -309,12 +310,12 @@ impl Ensemble {
     /// Returns the arguments of the task at `position`, each labelled with its column's name or number.
     pub fn named_arguments_of(&self, position: u64) -> Vec<(String, String)> {
         let values = self.arguments_of(position).into_iter().enumerate();
-        let column_label = |position: usize| match self.sources.name_of(position) {
-            Some(column_label) => column_label.to_owned(),
-            None => (position + 1).to_string(),
+        let column_label = |column: usize| match self.sources.name_of(column) {
+            Some(name) => name.to_owned(),
+            None => (column + 1).to_string(),
         };
         values
-            .map(|(position, value)| (column_label(position), value))
+            .map(|(column, value)| (column_label(column), value))
             .collect()
     }
 
@@ -637,8 +638,7 @@ impl Ensemble {
         row.map_or_else(Vec::new, |row| self.command_pattern.fill(&row))
     }
 
-    /// Returns a task's command line for display. A command for the default shell is prefixed with
-    /// `bash -c`.
+    /// Returns a task's command line for display. The default shell is shown as `bash`.
     pub fn shown_command_of(&self, position: u64) -> Vec<String> {
         let mut words = self.command_of(position);
         if let Some(shell) = words.first_mut().filter(|_| self.prefers_bash()) {
@@ -695,6 +695,7 @@ impl Ensemble {
             .fill_with(&row, escape_pattern)
     }
 
+    /// Returns the row at `position`, with file paths replaced by their names in the sandbox.
     fn sandbox_row(&self, position: u64) -> Option<Row> {
         let row = self.sources.row(position)?;
         Some(name_arguments(&row, self.file_finder.entries()).map_or(row, |(row, _)| row))

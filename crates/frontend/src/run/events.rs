@@ -1,5 +1,5 @@
-//! The events that a run reports to its command. The *ensemble* is the command's list of tasks, and
-//! a *position* is an index into that list.
+//! The events that a command such as `muster run` observes while its tasks are submitted and their
+//! results arrive. A task's *position* is its index in the `Ensemble`, the command's list of tasks.
 
 use std::path::Path;
 
@@ -48,7 +48,7 @@ pub enum RunEvent<'a> {
 pub struct DeliveredTask<'a> {
     pub outcome: &'a Outcome,
     pub output_dir: &'a Path,
-    /// Whether all outputs could be written.
+    /// Whether all outputs could be placed at their destinations.
     pub is_placed: bool,
     /// Whether an earlier command already printed the task's stdout and stderr, which are then
     /// empty.
@@ -58,7 +58,7 @@ pub struct DeliveredTask<'a> {
     /// The master's record of the task. Never fetched if `row` is set. Otherwise it is fetched when
     /// needed, for example for a failed task or with `RunPolicy::lists_successes`.
     pub master_record: Option<&'a TaskRecord>,
-    /// The first task and the description of the submit, if this computer submitted the task.
+    /// If this computer submitted the task: the first task id and the description of that submit.
     pub submit: Option<(TaskId, &'a SubmitDescription)>,
 }
 

@@ -1,4 +1,7 @@
 //! A task's result code and return status, as Work Queue applications expect them.
+//!
+//! The result code says whether the command ran to its end, and the return status how it exited.
+//! For example, a command that exits with status 7 has the result `SUCCESS` and return status 7.
 
 use std::ffi::CStr;
 use std::io;
@@ -35,6 +38,7 @@ impl TaskReport {
             .iter()
             .any(|output| output.name == INPUT_FAILED_MARKER)
         {
+            // A command that creates one of the task's inputs has failed.
             (INPUT_MISSING, 1)
         } else {
             result_and_status(ended.error.as_ref(), !files.missing.is_empty())

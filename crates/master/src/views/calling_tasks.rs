@@ -39,6 +39,6 @@ impl CallingTasks {
     }
 }
 
-/// How long there must be no progress before a deadlock is reported. This leaves enough time for a
-/// subtask's start to reach the master.
+/// How long there must be no progress before a deadlock is reported. This leaves enough time for
+/// the master to learn that a subtask has started.
 const DEADLOCK_TIMEOUT: Span = Span::secs(5);

@@ -1,5 +1,7 @@
 //! Tests for speculative runs: if the user enables them, a slow task (a straggler) is started a
-//! second time on another worker.
+//! second time on another worker. Otherwise, a straggler is aborted and retried.
+//!
+//! The prefix `s1_` refers to guarantee S1 in `docs/reference/guarantees.md`.
 
 use muster_proto::limits::WORKER_GRACE;
 use muster_proto::outcome::Loss;
@@ -19,8 +21,8 @@ fn master_with_speculative_run() -> (Harness, LinkId, LinkId, TaskAttempt) {
     harness.submit_tasks(speculative_template, 11);
     let slow = harness.add_worker("slow", 11);
     let attempts = harness.take_assigned(slow);
-    let (straggler, quick) = attempts.split_first().expect("the tasks are leased");
-    for attempt in quick {
+    let (straggler, others) = attempts.split_first().expect("the tasks are leased");
+    for attempt in others {
         harness.succeed(slow, *attempt);
     }
     let quick = harness.add_worker("quick", 1);
@@ -43,6 +45,7 @@ fn first_result_wins_and_the_other_run_is_cancelled() {
         harness.succeed(winner, straggler);
         assert_eq!(cancelled(&harness.take_frames(loser)), [straggler]);
         assert_eq!(harness.outcomes().len(), 11);
+        // The loser's late failure changes nothing.
         harness.fail(loser, straggler);
         let outcomes = harness.outcomes();
         assert!(outcomes.iter().all(|outcome| outcome.is_done()));
@@ -63,8 +66,8 @@ fn s1_a_straggler_at_a_full_site_runs_a_second_time_at_another() {
         harness.submit_tasks(speculative_template, 11);
         let slow = add_site(&mut harness, "slow", 11);
         let attempts = harness.take_assigned(slow);
-        let (straggler, quick) = attempts.split_first().expect("the tasks are leased");
-        for attempt in quick {
+        let (straggler, others) = attempts.split_first().expect("the tasks are leased");
+        for attempt in others {
             harness.succeed(slow, *attempt);
         }
         let idle = add_site(&mut harness, "idle", 1);
@@ -72,9 +75,9 @@ fn s1_a_straggler_at_a_full_site_runs_a_second_time_at_another() {
 
         harness.advance(Span::secs(10));
 
-        let second = harness.take_assigned(idle);
+        let second_runs = harness.take_assigned(idle);
         assert_eq!(
-            Vec::from_iter(second.iter().map(|attempt| attempt.0)),
+            Vec::from_iter(second_runs.iter().map(|attempt| attempt.0)),
             [straggler.0]
         );
         let is_aborted = cancelled(&harness.take_frames(slow)) == [*straggler];
@@ -111,6 +114,8 @@ fn attempt_is_not_adopted_after_its_late_failure_was_acknowledged() {
     harness.disconnect(quick);
     harness.advance(WORKER_GRACE);
     let slow = harness.connect(&peer(Role::Worker, "slow"));
+    // Both runs share one attempt. Once this failure is acknowledged, the master must not take up
+    // (adopt) the run that continues on the other worker.
     harness.fail(slow, straggler);
 
     let quick = harness.reconnect_running(&peer(Role::Worker, "quick"), straggler, Span::ZERO);

@@ -150,6 +150,7 @@ fn next_step(joined: &JoinedHost, dir: &Path) -> String {
     }
 }
 
+/// Returns the `--site` option for a suggested command, or nothing for the default site.
 fn site_option(site: &str) -> String {
     match site {
         "home" => String::new(),

@@ -29,6 +29,7 @@ pub(crate) async fn raise_when_upgraded(mut address: SocketAddr, credentials: Ar
     loop {
         sleep(CHECK_INTERVAL).await;
         match try_to_raise(&client, &credentials).await {
+            // `Outdated` means that the version has already been raised.
             Ok(RaiseOutcome::Raised) | Err(CatalogError::Refused(Refusal::Outdated)) => {
                 return client.close().await;
             }
@@ -76,9 +77,8 @@ async fn try_to_raise(
         .await?
         .0
     {
-        // A replica's wire protocol version shows whether it was upgraded: versions up to
-        // `LAST_VERSION` lack claims. A replica that does not answer yields `None`, which is less
-        // than any `Some`, and so counts as not upgraded.
+        // A replica lacks claims if it speaks a legacy wire protocol (up to `LAST_VERSION`). A
+        // replica that does not answer also counts as not upgraded, because `None < Some(_)`.
         if let Value::Member(member) = &entry.item.value
             && wire_version_of(member, credentials).await <= Some(LAST_VERSION)
         {

@@ -15,10 +15,12 @@ pub struct TaskChanges {
     pub disk_bytes: Option<u64>,
     /// The number of GPUs, and the share of one GPU in thousandths ([`Template::gpu_share_milli`]).
     pub gpus: Option<(u32, u32)>,
+    /// Amounts of named resources, such as licences.
     pub counted: Option<Counted>,
     pub time_limit: Option<Option<Span>>,
     pub priority: Option<i32>,
     pub retries: Option<u16>,
+    /// The hosts, workers and sites at which the task must not run.
     pub excluded: Option<Vec<String>>,
     pub running_max: Option<Option<u32>>,
     pub failure_limit: Option<Option<FailureLimit>>,
@@ -88,8 +90,8 @@ impl TaskChanges {
         changed
     }
 
-    /// Returns the new template when a user repeats a command, and `self` holds the command's
-    /// options.
+    /// Returns the new template for a command that the user repeats. `self` holds the options of
+    /// the repeated command.
     ///
     /// Only options that differ from the previous command apply. Suppose that a user submits with
     /// `--memory 4G`, and then runs `muster update --memory 8G`. Repeating the command with

@@ -36,9 +36,10 @@ pub struct FoundData {
     pub found: Result<FileRef, DataUnavailable>,
 }
 
-/// Tells a foreman the storage paths from which the inputs of upcoming tasks were read. The
-/// foreman's site may have storage with the same name. The foreman then looks there first, before
-/// downloading a file from its parent.
+/// Tells a foreman the storage paths from which the inputs of upcoming tasks were read.
+///
+/// For example, an input was read from `genomes/hg38.fa` at another site. If this foreman also has
+/// storage named `genomes`, it looks there before downloading the file from its parent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataPaths {
     /// The master of the tasks.

@@ -88,8 +88,8 @@ impl Scheduler {
                 let child_files = child_files.filter(|file| has_waiting_task(*file));
                 child_files.max_by_key(|file| group(*file).map(|group| group.bytes))
             }
-            // Prefer the file of a task that just ended at the site, because the worker that became
-            // free has it.
+            // Prefer the input of a task that just ended at the site, because the worker that is
+            // now free has that file.
             ChildKind::Foreman => {
                 let mut ended = std::iter::from_fn(|| child.ended_task_inputs.pop_front());
                 ended.find(|file| has_waiting_task(*file))
@@ -141,7 +141,8 @@ impl Scheduler {
             joined: entry.join_order,
             number: child,
         };
-        // `avoid` identifies a child that the task should not go to, by its `offer_period_id` value.
+        // A task avoids a child only until the child withdraws and renews its offer of resources,
+        // which changes `offer_period_id`.
         avoid != Some(entry.offer_period_id)
             && self.could_run_task(task, child.number)
             && self.blocking_limit(class).is_none()
@@ -149,10 +150,10 @@ impl Scheduler {
     }
 }
 
-/// How many times the first task of a class may be skipped. The limit is higher with many children,
-/// because each child may have the files of other tasks.
+/// How many times the first task of a class may be skipped. With many children, the limit is
+/// twice their number instead, because each child may prefer a different task.
 const HEAD_SKIPS_MAX: u64 = 64;
 /// How many of a child's most recent files are compared with the inputs of waiting tasks.
 const FILES_COMPARED_MAX: usize = 64;
-/// The maximum number of classes whose first task is compared with the next task.
+/// The maximum number of classes whose first task is compared with the head task.
 const CLASSES_COMPARED_MAX: usize = 64;

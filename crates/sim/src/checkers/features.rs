@@ -4,8 +4,8 @@
 //! only when a fourth task starts while three are running. The tracker therefore watches journal
 //! records, frames and runs for evidence of each feature.
 //!
-//! A world is one simulated federation, and a run is one execution of an attempt on a worker.
-//! `facts.book` holds every task that a master has recorded.
+//! Each variant of `Feature` documents its evidence. The tracker looks up tasks in `facts.book`,
+//! and their runs (executions on a worker) in `facts.runs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +23,7 @@ use crate::checkers::order::is_met;
 use crate::checkers::task_book::{BookedTask, Origin};
 use crate::checkers::{Facts, RuleChecker};
 
-/// The features that have taken effect in one world.
+/// The features that have taken effect in one simulation.
 #[derive(Debug, Default)]
 pub struct FeatureTracker {
     /// The features of each task, by `ChaosTask::task_uid`.
@@ -39,13 +39,13 @@ pub struct FeatureTracker {
     /// Attempts that a parent has asked to stop with a `Vacate` frame.
     vacated: BTreeSet<AttemptId>,
     /// Attempts that were *leased ahead*: assigned while the tasks that they depend on were
-    /// unfinished. An unfinished predecessor at the start of a run does not prove this, because the
-    /// predecessor's outcome may have been lost when the master was restored from a backup.
+    /// unfinished. This is noted at assignment. By the time that the run starts, a restore from a
+    /// backup may have made a finished predecessor look unfinished.
     leased_ahead: BTreeSet<AttemptId>,
 }
 
 impl FeatureTracker {
-    /// Returns the pairs of features that were reached.
+    /// Returns the pairs of features that took effect together, on one task or in this simulation.
     pub fn coverage(&self) -> Coverage {
         Coverage::of_world(self.features_by_task.values().copied())
     }
@@ -107,6 +107,7 @@ impl FeatureTracker {
                 queued_at,
                 ..
             } => match frame {
+                // A drain takes effect if tasks go to one child while another child is drained.
                 Frame::Assign(assign)
                     if facts.actors.children(from).any(|child| {
                         child != to && rules.is_drained(facts.actors, from, child, queued_at)
@@ -136,6 +137,7 @@ impl FeatureTracker {
             Observation::Operated { actor, action } => {
                 self.on_operator_action(facts, actor, action)
             }
+            // A compaction takes effect when the master restarts from the compacted journal.
             Observation::ProcessStarted { actor, .. } => {
                 for key in self.open_at_compaction.remove(&actor).unwrap_or_default() {
                     if facts
@@ -265,7 +267,6 @@ impl FeatureTracker {
             .and_then(|(_, run)| run.stop_after)
             .is_some_and(|stop_after| stop_after <= ran.measured.wall);
         // A task that asks for a restart without having saved any progress causes a back-off.
-        // `ran.staying()` lists the outputs that stay at the site.
         let feature = match ran.result {
             Err(Failure::TimeLimit) => Feature::TimeLimit,
             Err(Failure::Exit(EXIT_CODE_RESTART)) if ran.checkpoint().is_none() => Feature::BackOff,
@@ -279,6 +280,7 @@ impl FeatureTracker {
             Err(Failure::Cancelled) if is_stop_due && ran.checkpoint().is_some() => {
                 Feature::PeriodicStop
             }
+            // An output stays at a foreman's site.
             Ok(())
                 if ran.staying().next().is_some()
                     && facts
@@ -313,7 +315,6 @@ impl FeatureTracker {
                 && other.attempt.attempt_no < attempt.attempt_no
                 && other.started < run.started
         };
-        // "Overtaking" means that an attempt is cancelled while an older attempt still runs.
         let feature = if site_rules.is_some_and(|site_rules| site_rules.state == SiteState::Stopped)
         {
             Feature::SiteStop
@@ -326,6 +327,7 @@ impl FeatureTracker {
                 .get(attempt.key)
                 .is_some_and(|task| task.outcome.is_none())
         {
+            // The attempt is cancelled while an older attempt of the same task still runs.
             Feature::Overtaking
         } else {
             return;

@@ -33,6 +33,7 @@ impl User {
                 self.submit(template, generated.task_bodies(), Vec::new(), out)
             }
             UserAction::Submit(template, mut tasks) => {
+                // In the script, a dependency on task 3 means this user's third task.
                 for dependency in tasks.iter_mut().flat_map(|task| &mut task.dependencies) {
                     (dependency.first, dependency.last) = (
                         self.nth_task(dependency.first.0),
@@ -61,6 +62,7 @@ impl User {
                     _ => self.send(StopTasks { ranges }, out),
                 }
             }
+            // `Retry` only picks failed tasks, and queues `Amend` and `RunAgain` actions for them.
             UserAction::Retry => self.plan_retry(),
             UserAction::Amend(template, tasks) => {
                 let (amends, tasks) = tasks.into_iter().unzip();
@@ -101,7 +103,7 @@ impl User {
         self.submits.push(range);
         self.task_counts
             .push(self.task_counts.last().unwrap_or(&0) + u64::from(count));
-        // Don't wait for batch jobs, because a master does not deliver their outcomes.
+        // Don't wait for `sbatch` tasks, because a master does not deliver their outcomes.
         if submit.template.batch_job.is_none() {
             self.expected_ranges.push(range);
             // The first range above the limit (hence `+ 1`) switches to watching all tasks. Later

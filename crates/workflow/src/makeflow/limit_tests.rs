@@ -82,6 +82,7 @@ fn large_jx_within_limits_evaluates_correctly() {
             json!(100_000),
         ),
         (
+            // `project` evaluates `a` in each object. The empty object falls back to the outer `a`.
             r#"[project([{"a": 1}, {}], a) for a in [2]]"#.to_owned(),
             json!([[1, 2]]),
         ),

@@ -1,6 +1,9 @@
+//! Tests saving, parsing and rescaling the state of a protein simulation.
+
 use super::*;
 use crate::tests::{hairpin, shaken};
 
+/// Returns a slightly perturbed chain of 17 beads (one per residue) at temperature 0.7.
 fn state() -> State {
     let mut random = Random::seeded(9, 0);
     let mut state = State::native(&hairpin(), 0.7, &mut random);
@@ -9,6 +12,7 @@ fn state() -> State {
     state
 }
 
+/// Parses `text` as the file `s`. A valid file has four header lines and one line per bead.
 fn parse(text: &str) -> Result<State, String> {
     State::parse(text, Path::new("s"), 17).map_err(|error| error.to_string())
 }
