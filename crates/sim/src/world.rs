@@ -1,8 +1,8 @@
 //! The simulated world: hosts, processes, disks, network, and the event loop.
 //!
-//! This is a discrete-event simulation with a virtual clock in microseconds. Each actor is a host
-//! with a disk and, while it is up, a process with one state machine. The disk (journal and stored
-//! files) outlives the process, except on workers.
+//! This is a discrete-event simulation with a virtual clock in microseconds. An *actor* is one
+//! simulated host. It has a disk (a journal and stored files) and at most one process, which runs
+//! one state machine. The disk outlives the process, except on workers.
 //!
 //! A host's incarnation counts the starts of its process. Events carry the incarnation, so that an
 //! event for a killed process does not reach its replacement.
@@ -69,7 +69,7 @@ pub struct World<B: RoleStateMachine, O> {
     /// Processes to wake after all other events at the current instant, as `(actor, incarnation)`.
     due_now: VecDeque<(ActorId, u32)>,
     actors: Vec<Host<B>>,
-    /// The channels of all links, and the transfers that cross them.
+    /// The bandwidth-limited channels, such as one direction of a link, and their transfers.
     bandwidth: Bandwidth,
     /// The files written to site storage. Injected faults never damage them.
     storage:
@@ -114,8 +114,8 @@ pub struct WorldConfig {
     pub fetch_failure_permille: u64,
     /// Fetches that find the disk full, per thousand.
     pub disk_full_permille: u64,
-    /// The disk size of foremen and workers, if limited. A disk is enlarged as needed to hold its
-    /// largest task.
+    /// The disk size of foremen and workers, if limited. A disk grows as needed, so that the files
+    /// of any single task fit.
     pub cache_disk_bytes: Option<u64>,
     /// The workers whose hosts lack the program that some tasks need.
     pub workers_without_program: std::collections::BTreeSet<ActorId>,
@@ -137,7 +137,8 @@ pub struct WorldConfig {
     pub jitter_percent: u64,
     /// The number of inputs between checks of a state machine's invariants.
     pub check_interval: u64,
-    /// The costs for hosts with a simulated CPU. If set, saturated links also have queues.
+    /// The CPU costs of work on hosts with a simulated CPU. If set, the world also simulates
+    /// queueing on saturated links.
     pub costs: Option<crate::scenario::Costs>,
     /// A custom policy for choosing a task's worker. It overrides the scheduling algorithm that
     /// each task requests.
@@ -202,7 +203,7 @@ struct Host<B: RoleStateMachine> {
     incarnation: u32,
     is_paused: bool,
     role: Role,
-    /// The machine's relative speed; 1 is the reference.
+    /// The hardware's relative speed; 1 is the reference.
     speed: f64,
     /// Real time spent in the state machine, in nanoseconds, if measured.
     state_machine_ns: u64,
@@ -213,7 +214,7 @@ struct Host<B: RoleStateMachine> {
     details: Box<HostDetails<B>>,
 }
 
-/// Rarely used parts of a host. Stored apart, to keep the frequently used parts close together in memory.
+/// The rarely used parts of a host, boxed so that the other parts stay close together in memory.
 #[derive(Debug)]
 struct HostDetails<B: RoleStateMachine> {
     spec: ActorSpec<B::Config>,
@@ -377,7 +378,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         self.observer
     }
 
-    /// Returns when all attempts started so far will have finished, unless they are killed.
+    /// Returns when all runs started so far will have finished, unless they are killed.
     pub fn latest_run_end(&self) -> Time {
         self.latest_run_end
     }
@@ -725,7 +726,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         )
     }
 
-    /// Moves a host whose process is down to another machine, with a new configuration and speed.
+    /// Gives a stopped actor a new configuration and speed, as if it had moved to other hardware.
     pub fn move_host(&mut self, actor: ActorId, config: B::Config, speed: f64) {
         let host = &mut self.actors[actor.0];
         (host.details.spec.config, host.speed) = (config, speed);

@@ -1,10 +1,15 @@
-//! The primary master's side of failover. It keeps the catalog's record up to date, and holds back
-//! acknowledgements until the standby has the data.
+//! The primary master's side of failover.
 //!
-//! The *catalog record* says which process is the primary; *journal records* are the replicated
-//! data. A *mirror* is the standby's copy of the state. The catalog record *names* a mirror that is
-//! in sync, which allows that standby to take over. A *swap* is a compare-and-swap of the catalog
-//! record. See the crate documentation for the rules.
+//! A standby keeps a *mirror*, which is a copy of the primary's journal and files. It may take over
+//! only if the mirror has everything that the primary has acknowledged.
+//!
+//! The catalog, a separate service, settles this with one versioned record for each master. The
+//! record names the primary. If it also names a mirror, that standby may take over. So for as long
+//! as the record might name a mirror, the primary holds back each acknowledgement until the standby
+//! has the data.
+//!
+//! Every change to the record is a compare-and-swap, or *swap* for short. A swap that has timed out
+//! can still be applied later. See the crate documentation for the full rules.
 
 use muster_proto::catalog::PrimaryRecord;
 use muster_proto::machine::{Deadline, Machine};
@@ -47,7 +52,7 @@ impl PrimaryConfig {
 pub enum PrimaryInput {
     /// The deadline has passed.
     Tick,
-    /// The journal now ends with this record. The driver sends this before every other input.
+    /// The journal now ends at this position. The driver reports it before any other input.
     Appended(Lsn),
     /// The answer to a catalog call.
     Catalog(CatalogAnswer),
@@ -81,7 +86,7 @@ pub enum PrimaryOutput {
     Catalog(CatalogCall),
     /// No standby can take over any more, so a restarted master need not consult the catalog.
     Alone,
-    /// Start a backlog. Send a snapshot on the link, and then the backlog.
+    /// Start collecting changes in a backlog. Send a snapshot on the link, and then the backlog.
     BeginMirror(LinkId, MirrorId),
     /// Send the backlog from this position on.
     Resume(LinkId, MirrorPosition),
@@ -105,15 +110,15 @@ pub enum PrimaryOutput {
 pub struct Primary {
     config: PrimaryConfig,
     rng: Rng,
-    last: Lsn,
+    last_appended: Lsn,
     mirror: Option<Mirror>,
-    /// The result of the last catalog call, or `None` if the call failed.
-    found: Option<RecordSummary>,
+    /// The record as of the last catalog call, or `None` if the call failed.
+    catalog_record: Option<RecordSummary>,
     /// Whether the catalog has ever named this process as the primary.
     is_recorded: bool,
     /// The record version expected by our latest swap that names a mirror. It is reset to `None`
     /// once the record names no mirror and that swap can no longer succeed.
-    named_at: Option<u64>,
+    mirror_swap_version: Option<u64>,
     next_call: NextCall,
     hand_over_until: Option<Time>,
     allows_take_over: bool,
@@ -137,11 +142,11 @@ impl Primary {
         Primary {
             rng: Rng::new(config.own.process),
             config,
-            last: Lsn(0),
+            last_appended: Lsn(0),
             mirror: None,
-            found: None,
+            catalog_record: None,
             is_recorded: false,
-            named_at: None,
+            mirror_swap_version: None,
             next_call: NextCall::At(now),
             hand_over_until: None,
             allows_take_over: true,
@@ -167,9 +172,9 @@ impl Primary {
         self.mirror.as_ref()?.confirmed
     }
 
-    /// Returns whether the catalog may name a standby, which could then take over.
+    /// Returns whether the catalog's record might name a standby, which could then take over.
     pub fn may_be_taken_over(&self) -> bool {
-        self.named_at.is_some()
+        self.mirror_swap_version.is_some()
     }
 
     /// Returns the state of the standby, if there is one.
@@ -189,11 +194,11 @@ impl Primary {
     fn is_healthy(&self, mirror: &Mirror) -> bool {
         self.now < mirror.fails_at()
             || self.hand_over_until.is_some()
-            || self.is_leaving && self.named_at.is_some()
+            || self.is_leaving && self.mirror_swap_version.is_some()
     }
 
     fn handle_catalog_answer(&mut self, answer: CatalogAnswer, out: &mut Vec<PrimaryOutput>) {
-        self.found = match answer {
+        self.catalog_record = match answer {
             CatalogAnswer::Failed => None,
             CatalogAnswer::Found(None) => Some(RecordSummary {
                 version: 0,
@@ -214,8 +219,8 @@ impl Primary {
                 })
             }
         };
-        let is_urgent =
-            self.hand_over_until.is_some() || self.found.is_none() && self.mirror.is_some();
+        let is_urgent = self.hand_over_until.is_some()
+            || self.catalog_record.is_none() && self.mirror.is_some();
         self.next_call = NextCall::At(
             self.now
                 + if is_urgent {
@@ -224,17 +229,19 @@ impl Primary {
                     READ_INTERVAL
                 },
         );
-        let Some(current) = self.found else { return };
+        let Some(current) = self.catalog_record else {
+            return;
+        };
         if let Some(mirror) = &mut self.mirror {
             mirror.is_listed_in_catalog = current.standby == Some(mirror.id);
         }
         self.is_recorded |= current.is_own;
-        // A delayed swap that names the mirror and expects version 7 fails once the record has
-        // version 8. If the record at that version is ours and names no mirror, no standby can take
-        // over.
+        // No standby can take over once the record is ours, names no mirror, and is too new for a
+        // delayed swap to add the mirror again. For example, a swap that expects version 7 fails
+        // once the record has version 8.
         let is_alone = current.is_own && current.standby.is_none();
         if self
-            .named_at
+            .mirror_swap_version
             .take_if(|version| is_alone && current.version > *version)
             .is_some()
         {
@@ -297,7 +304,7 @@ impl Primary {
             .filter(|mirror| mirror.has_all_acknowledged() && self.allows_take_over)
             .map(|mirror| mirror.id);
         if healthy_mirror.is_none()
-            && self.named_at.is_none()
+            && self.mirror_swap_version.is_none()
             && let Some(mirror) = self.mirror.take()
         {
             out.extend(mirror.link.map(PrimaryOutput::Close));
@@ -308,13 +315,13 @@ impl Primary {
         }
         // An earlier swap that names the mirror may still be in flight. Write the record even if it
         // is unchanged, so that the new version makes that swap fail.
-        let must_cancel_swap = mirror_to_name.is_none() && self.named_at.is_some();
-        let call = match self.found {
+        let must_cancel_swap = mirror_to_name.is_none() && self.mirror_swap_version.is_some();
+        let call = match self.catalog_record {
             Some(current)
                 if !current.is_own || current.standby != mirror_to_name || must_cancel_swap =>
             {
                 if mirror_to_name.is_some() {
-                    self.named_at = Some(current.version);
+                    self.mirror_swap_version = Some(current.version);
                 }
                 let record = PrimaryRecord {
                     standby: mirror_to_name,
@@ -346,7 +353,7 @@ impl Machine for Primary {
         match input {
             PrimaryInput::Tick => {}
             PrimaryInput::Appended(last) => {
-                self.last = last;
+                self.last_appended = last;
                 return;
             }
             PrimaryInput::AllowTakeOver(is_allowed) => {
@@ -357,7 +364,7 @@ impl Machine for Primary {
             PrimaryInput::Connected { link, position } => self.connect(link, position, out),
             PrimaryInput::Progress(link, progress) => {
                 if let Some(mirror) = self.mirror.as_mut().filter(uses_link(link)) {
-                    mirror.add_progress(now, progress, self.last);
+                    mirror.add_progress(now, progress, self.last_appended);
                 }
             }
             PrimaryInput::Disconnected(link) => {
@@ -400,7 +407,7 @@ impl Machine for Primary {
             .as_ref()
             .is_some_and(Mirror::has_all_acknowledged);
         assert!(
-            self.named_at.is_none() || is_complete,
+            self.mirror_swap_version.is_none() || is_complete,
             "a mirror that the catalog may name has all that was acknowledged"
         );
     }

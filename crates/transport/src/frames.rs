@@ -83,8 +83,8 @@ impl FrameReader {
         }
     }
 
-    /// Decodes the next frame if it has arrived completely. A frame that the role may not send is refused before its
-    /// payload arrives.
+    /// Decodes the next frame if it has arrived completely. If the role `from` may not send this
+    /// kind of frame, fails as soon as the header has arrived.
     fn decode_next(&mut self, from: Role) -> Result<Option<Frame>, FrameError> {
         let unread = &self.buffer[self.start..];
         let Some(head) = unread.first_chunk::<HEADER_BYTES>() else {
@@ -153,7 +153,7 @@ pub enum HelloError {
     },
 }
 
-/// Exchanges `Hello` frames over a new control connection. If that fails, the connection is closed with a code.
+/// Exchanges `Hello` frames over a new control connection. Closes the connection on failure.
 ///
 /// # Errors
 /// See [`HelloError`]. Takes at most `HELLO_TIMEOUT`.

@@ -1,8 +1,8 @@
 //! Scripted tests of simulated replicas: elections, reads, deadlines, leases, membership and
 //! restarts. A prefix such as `c3_` names a guarantee in `docs/reference/guarantees.md`.
 //!
-//! Times are in microseconds. `kill_process(host, time)` restarts the replica after that time. A
-//! *mutant* is a deliberately injected bug, so `CatalogMutant::None` is the correct catalog.
+//! Times are in microseconds. `kill_process(host, downtime)` kills a replica and restarts it after
+//! `downtime`. `CatalogMutant::None` selects the correct catalog, without an injected bug.
 
 use muster_catalog::COMMAND_VERSION;
 use muster_proto::catalog::{
@@ -196,6 +196,7 @@ fn uncommitted_command_has_an_unknown_outcome_and_can_be_retried() {
     let mut world = running_catalog(4, 3, CatalogMutant::None);
     let leader = world.current_leader().expect("the catalog has a leader");
     let session = open_session(&mut world, leader, &user());
+    // Pause both followers, so that the leader cannot commit the command.
     (0..3)
         .filter(|host| *host != leader)
         .for_each(|host| world.hosts[host].paused_until = world.now + 12 * SECOND);
@@ -204,6 +205,7 @@ fn uncommitted_command_has_an_unknown_outcome_and_can_be_retried() {
         Some(Response::Error(RequestError::OutcomeUnknown))
     );
     advance_time(&mut world, 12 * SECOND);
+    // Retry with the same command number. Version 1 shows that the write was applied only once.
     assert!(matches!(
         write(&mut world, session, 1, 7),
         Some(Response::Applied(CommandReply::Done { version: 1, .. }))
@@ -218,10 +220,11 @@ fn c2_writes_resume_within_five_seconds_of_losing_a_minority() {
         let leader = world.current_leader().expect("the catalog has a leader");
         let session = open_session(&mut world, leader, &user());
         assert!(write(&mut world, session, 1, 7).is_some());
-        for lost in 0..hosts / 2 {
-            world.kill_process((leader + lost) % hosts, 600 * SECOND);
+        // Kill the largest possible minority, including the leader.
+        for offset in 0..hosts / 2 {
+            world.kill_process((leader + offset) % hosts, 600 * SECOND);
         }
-        let lost = world.now;
+        let killed_at = world.now;
         while world.current_leader().is_none() {
             advance_time(&mut world, 20_000);
         }
@@ -231,7 +234,7 @@ fn c2_writes_resume_within_five_seconds_of_losing_a_minority() {
             Some(Response::Applied(CommandReply::Done { version: 2, .. }))
         );
         assert!(is_done, "{response:?}");
-        let elapsed = world.now - lost;
+        let elapsed = world.now - killed_at;
         assert!(elapsed < 5 * SECOND, "seed {seed}: {} ms", elapsed / 1_000);
     }
 }
@@ -366,6 +369,7 @@ fn watch_waits_for_a_change_and_delivers_it() {
         .expect("the replica is running")
         .directory()
         .revision();
+    // Without a write, a watch ends with no changes.
     let idle_response = world.request_and_wait(
         follower,
         &user(),
@@ -378,6 +382,7 @@ fn watch_waits_for_a_change_and_delivers_it() {
             revision: since
         })
     );
+    // Start another watch, and send a write while that watch is waiting.
     let watch = world.request(
         follower,
         &user(),
@@ -417,6 +422,7 @@ fn invalid_membership_change_is_refused() {
         world.hosts[leader].node_id,
         world.member_of((leader + 1) % 3),
     );
+    // These changes are invalid because all three replicas are voters already.
     for invalid_change in [
         MembershipChange::AddLearner(other),
         MembershipChange::Promote(leader_id),
@@ -533,6 +539,7 @@ fn c7_diverged_replica_halts() {
         // Let a second pass after every 100 commands.
         advance_time(&mut world, u64::from(seq % 100 == 0) * SECOND);
     }
+    // Pose as another replica whose state had a different hash after entry 1,000.
     let wrong_hash = CatalogCommand::CheckHash {
         index: 1_000,
         hash: 1,
@@ -577,6 +584,7 @@ fn c1_paused_leader_serves_no_stale_read() {
                 .into_iter()
                 .find(|(request, _)| *request == read);
         }
+        // The old leader may fail the read or return the new value 8, but never the stale 7.
         match response.map(|(_, response)| response) {
             Some(Response::Error(RequestError::NoQuorum)) => {}
             found => assert_eq!(values(found), [Value::Setting(vec![8])], "seed {seed}"),

@@ -137,12 +137,13 @@ pub(super) fn ssh_error(error: io::Error) -> SiteError {
 
 const RELAY_PATH: &str = "$HOME/.local/libexec/muster-relay";
 
-/// Defines the script's helper functions. `say` prints a `ScriptState`. `fits` checks whether an
-/// executable has the required release. `link` makes the install path, `$old`, a symbolic link to
-/// an executable that has that release.
+/// The start of each script. A script's arguments are the CPU architecture (`$1`), the executable's
+/// size in bytes (`$2`) and the required release (`$3`). `$old` is the install path, where an old
+/// executable may exist. The helper functions are:
 ///
-/// In the script, `$1` is the CPU architecture, `$2` the executable's size in bytes, and `$3` the
-/// release.
+/// - `say STATE` prints a `ScriptState`.
+/// - `fits FILE` checks whether an executable has the required release.
+/// - `link FILE` makes `$old` a symbolic link to that executable, if it fits.
 const SCRIPT_HELPERS: &str = concat!(
     r#"set -e; release=$3; say() { echo; echo "muster-site-message \"$1\""; }; "#,
     r#"fits() { [ "$("$1" __site release 2> /dev/null < /dev/null)" = "$release" ]; }; "#,

@@ -1,6 +1,5 @@
 //! The filter step of `muster sand`, which finds pairs of reads (short DNA sequences) that may
 //! overlap. Two reads are a candidate pair if they share a k-mer, which is a sequence of k bases.
-//! In identifiers, `pieces` means the settings that select these k-mers.
 //!
 //! The reads are split into groups, and each pair of groups is compared as one block of work.
 
@@ -25,11 +24,11 @@ use crate::{Place, Reporter};
 pub struct FilterOptions {
     /// The file of reads from `muster sand compress`.
     pub reads: PathBuf,
-    /// The file for the pairs.
+    /// The file to which the candidate pairs are written.
     pub output: PathBuf,
     /// The number of reads in a group.
     pub block_size: u32,
-    /// Which k-mers are compared.
+    /// Which pieces of the reads (k-mers) are compared.
     pub pieces: KmerOptions,
     /// The file that records progress. By default it is next to the output.
     pub checkpoint: Option<PathBuf>,
@@ -49,17 +48,17 @@ pub struct KmerOptions {
 }
 
 impl KmerOptions {
-    fn pieces(&self) -> Result<KmerSettings, FileError> {
-        let mut pieces = KmerSettings {
+    fn load_settings(&self) -> Result<KmerSettings, FileError> {
+        let mut kmer_settings = KmerSettings {
             length: self.k,
             window: self.window as usize,
             repeats: Default::default(),
         };
         if let Some(file) = &self.repeats {
-            let result = pieces.add_repeats(open(file)?);
+            let result = kmer_settings.add_repeats(open(file)?);
             result.map_err(|source| FileError::new(file, source))?;
         }
-        Ok(pieces)
+        Ok(kmer_settings)
     }
 }
 
@@ -71,20 +70,20 @@ impl KmerOptions {
 pub fn compare_files(
     first: &Path,
     second: Option<&Path>,
-    pieces: &KmerOptions,
+    options: &KmerOptions,
 ) -> Result<Vec<u8>, FileError> {
-    let pieces = pieces.pieces()?;
+    let kmer_settings = options.load_settings()?;
     let read = |path: &Path| read_all(&mut open(path)?).map_err(|error| reads_error(path, error));
     let first = read(first)?;
     let second = second.map(read).transpose()?.unwrap_or_default();
-    Ok(find_candidates(&first, &second, &pieces))
+    Ok(find_candidates(&first, &second, &kmer_settings))
 }
 
-fn find_candidates(first: &[Read], second: &[Read], pieces: &KmerSettings) -> Vec<u8> {
-    let pairs = candidates(first, second, pieces);
+fn find_candidates(first: &[Read], second: &[Read], kmer_settings: &KmerSettings) -> Vec<u8> {
+    let pairs = candidates(first, second, kmer_settings);
     let mut output = Vec::new();
     // Writing to a `Vec` cannot fail.
-    write_candidates(&mut output, &pairs, [first, second], pieces).ok();
+    write_candidates(&mut output, &pairs, [first, second], kmer_settings).ok();
     output
 }
 
@@ -93,7 +92,7 @@ fn find_candidates(first: &[Read], second: &[Read], pieces: &KmerSettings) -> Ve
 /// # Errors
 /// Fails if a file cannot be used, or the master cannot be reached.
 pub fn run(options: &FilterOptions, reporter: &dyn Reporter) -> Result<ExitCode, CommandError> {
-    let pieces = Arc::new(options.pieces.pieces()?);
+    let kmer_settings = Arc::new(options.pieces.load_settings()?);
     let mut input = open(&options.reads)?;
     let mut reads = Vec::new();
     while let Some(read) =
@@ -112,7 +111,7 @@ pub fn run(options: &FilterOptions, reporter: &dyn Reporter) -> Result<ExitCode,
     };
     let mut source = GroupPairs {
         options,
-        pieces,
+        kmer_settings,
         groups,
         packed,
         next: (0, 0),
@@ -159,12 +158,12 @@ fn pack(reads: &[Read]) -> Arc<[u8]> {
 /// Yields one block for each pair of groups, including each group with itself.
 struct GroupPairs<'a> {
     options: &'a FilterOptions,
-    pieces: Arc<KmerSettings>,
+    kmer_settings: Arc<KmerSettings>,
     groups: Vec<Arc<[Read]>>,
     /// The groups in the packed format, for upload to workers.
     packed: Vec<Arc<[u8]>>,
-    /// The indices of the next two groups to compare. With three groups, the order is (0, 0), (1,
-    /// 0), (2, 0), (1, 1), (2, 1), (2, 2).
+    /// The indices of the next two groups to compare. With three groups, the order is
+    /// (0, 0), (1, 0), (2, 0), (1, 1), (2, 1), (2, 2).
     next: (usize, usize),
     current_exe: PathBuf,
 }
@@ -187,10 +186,10 @@ impl BlockSource for GroupPairs<'_> {
         }
         let first = Arc::clone(&self.groups[later]);
         let second = (later != earlier).then(|| Arc::clone(&self.groups[earlier]));
-        let pieces = Arc::clone(&self.pieces);
+        let kmer_settings = Arc::clone(&self.kmer_settings);
         Ok(Some(Block::Local(Box::new(move |_: &ChildProcesses| {
             let second = second.as_deref().unwrap_or_default();
-            (find_candidates(&first, second, &pieces), None)
+            (find_candidates(&first, second, &kmer_settings), None)
         }))))
     }
 }
@@ -200,16 +199,16 @@ impl GroupPairs<'_> {
         let packed = |group: usize, sandbox_name| {
             JobFile::bytes(Arc::clone(&self.packed[group]), sandbox_name)
         };
-        let pieces = &self.options.pieces;
+        let kmer_options = &self.options.pieces;
         let mut command = format!(
             "./muster sand filter-kernel -k {} -w {}",
-            pieces.k, pieces.window
+            kmer_options.k, kmer_options.window
         );
         let mut inputs = vec![
             JobFile::path(&self.current_exe, "muster"),
             packed(later, "first.cfa"),
         ];
-        if let Some(repeats) = &pieces.repeats {
+        if let Some(repeats) = &kmer_options.repeats {
             command += " -r repeats";
             inputs.push(JobFile::path(repeats, "repeats"));
         }

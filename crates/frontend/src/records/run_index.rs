@@ -1,10 +1,13 @@
 //! Indexes run records by working directory, so that a command need not open all of the user's
 //! records.
 //!
-//! Each run has an empty file `records/index/DIGEST/RUN`, where `DIGEST` is a hash of its
-//! directory. Creating a file needs no lock, so several login nodes can share the index on NFS. The
-//! index can be deleted at any time. The next reader adds the missing runs, including those
-//! recorded by an earlier release.
+//! Each run has an empty file `records/index/DIGEST/RUN`. `RUN` is the run's number, and `DIGEST`
+//! is the hash of a *key*, which is normally the run's working directory. A run that writes results
+//! outside that directory is also listed under the special key `OUTSIDE_KEY`.
+//!
+//! Creating a file needs no lock, so several login nodes can share the index on NFS. The index can
+//! be deleted at any time, because the next reader adds the missing runs. The reader likewise adds
+//! the runs of earlier Muster releases, which write no index.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -91,7 +94,7 @@ pub(super) fn add(state: &Path, key: &str, run: u64) -> Result<(), FileError> {
         .map_err(|source| FileError::new(&dir, source))
 }
 
-/// Removes an expired run. Errors are ignored, because an entry without a record is harmless.
+/// Removes an expired run. Ignores errors, because an index entry without a record is harmless.
 pub(super) fn remove(state: &Path, directory: &str, run: u64) {
     for dir in [directory, OUTSIDE_KEY].map(|key| key_dir(state, key)) {
         fs::remove_file(dir.join(run.to_string()))
@@ -100,7 +103,7 @@ pub(super) fn remove(state: &Path, directory: &str, run: u64) {
     }
 }
 
-/// Returns whether an entry has results outside the directory of its run.
+/// Returns whether an entry of a run's record has results outside the run's directory.
 pub(super) fn reaches_outside(entry: &RunEntry) -> bool {
     let RunEntry::Task(task_entry) = entry else {
         return false;
@@ -134,8 +137,9 @@ fn catch_up(state: &Path) -> Result<(), FileError> {
             add(state, &record.start.directory, run)?;
         }
     }
-    // Keep the mark below the newest run, whose record may still be discarded. An earlier release
-    // would then reuse that run number without indexing it, and the mark must not hide the new run.
+    // Keep the mark below the newest run, because its record may still be discarded and its number
+    // reused. If an earlier release reuses the number, it writes no index entry, and this function
+    // finds that run only if it is above the mark.
     let [.., second_newest, _] = new_runs[..] else {
         return Ok(());
     };

@@ -26,7 +26,8 @@ pub struct KeyEntry {
     pub key: WorkKey,
     /// The digest of the inputs with which the task has succeeded.
     pub inputs: Option<u64>,
-    /// The task's outcome, once it has succeeded and been delivered.
+    /// The outcome that is held for a repeated submit, once the task has succeeded and the outcome
+    /// has been delivered.
     pub held: Option<Outcome>,
 }
 
@@ -194,9 +195,9 @@ impl DurableState {
             .then(|| self.inputs_digest(earlier_template, &open_task.body)),
             None => entry.inputs,
         };
-        // The input digest does not cover dependencies that pass no file, so compare task numbers
-        // for these. If the new task depends on task 9 and `earlier` is task 5, then task 9 was
-        // submitted after `earlier`, which therefore did not wait for it and is outdated.
+        // The input digest does not cover dependencies that pass no file. `earlier` is outdated if
+        // such a dependency has a higher task number. For example, if `earlier` is task 5 and the
+        // new task depends on task 9, then `earlier` cannot have waited for that dependency.
         let mut ordering_only = body
             .dependencies
             .iter()
@@ -204,6 +205,7 @@ impl DurableState {
         let is_up_to_date = ordering_only.all(|dependency| dependency.last < earlier)
             && earlier_inputs == Some(self.inputs_digest(template, body));
         let state = match (self.open.contains_key(&earlier), is_up_to_date) {
+            // The command, variables, outputs or software differ, so this is different work.
             _ if entry.key.identity != key.identity => EarlierTask::Absent,
             (true, true) => EarlierTask::Open,
             (true, false) => EarlierTask::OpenOutdated,

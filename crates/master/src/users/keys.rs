@@ -1,8 +1,10 @@
-//! Expires and releases idempotency keys. A key lets an application resubmit a task after a restart
-//! and get the same result (guarantee U3).
+//! Expires and releases idempotency keys. An application gives a task a key so that, after a
+//! restart, it can submit the task again and get the same result (U3 in
+//! `docs/reference/guarantees.md`). The master then reuses the earlier task with that key, or
+//! replaces it if it has failed or is outdated.
 //!
-//! Each task in a keyed submit either reuses or replaces the earlier task with the same key, so
-//! repeating the submit adds no tasks.
+//! A key is therefore kept after its task is *delivered*, which means that the application has
+//! received the outcome. The key is released when the application asks for that, or on expiry.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -27,7 +29,7 @@ pub(crate) struct LiveKeys {
 }
 
 impl LiveKeys {
-    /// Restarts the expiry timers of the keys of all delivered tasks.
+    /// Builds the in-memory state from `state`. Each delivered task's key gets a new expiry timer.
     pub fn of(now: Time, state: &DurableState) -> LiveKeys {
         let tasks = state.keys.iter().map(|(task, _)| task);
         let delivered = tasks.filter(|task| state.is_delivered(*task));
@@ -116,8 +118,8 @@ pub(crate) fn reclaim_keys(
     }
 }
 
-/// Releases the keys of tasks whose results an application has consumed. Returns the tasks whose
-/// delivery is not recorded yet.
+/// Releases the keys of tasks whose results an application has consumed. Returns those of the tasks
+/// that still have to be marked as delivered.
 pub(crate) fn release_keys(
     journal: &mut MasterJournal,
     person: Option<&str>,

@@ -1,7 +1,9 @@
 //! Tests that a closing link delivers its queued frames to a slow peer, but gives up on a peer that
 //! is stuck.
 //!
-//! The master runs the real driver with the scripted state machine from `toy`.
+//! The master runs the real driver with the scripted state machine from `toy`. Its peer is a user
+//! behind a proxy that limits the bandwidth to 1 MB/s. `parent_frame(n)` is a small frame that is
+//! identified by `n`.
 
 use std::time::Duration;
 
@@ -77,6 +79,7 @@ async fn a_closed_link_gives_up_on_a_peer_that_has_stopped_reading() {
 
     pair.close().await;
 
+    // The user never reads the large frames, so the master cannot finish sending them.
     let reason = timeout(Duration::from_secs(120), pair.user.link.closed()).await;
     assert_eq!(reason, Ok(CloseReason::Closed(CloseCode::Done)));
 }

@@ -1,32 +1,39 @@
 //! The file transfer protocol, which runs on a separate "bulk" connection. Each stream carries one
 //! request and its reply.
 //!
-//! Large files are transferred in 16 KiB pieces, called chunk groups. A group's proof is the part
-//! of the file's BLAKE3 tree that verifies the group against the file's digest. Small files may be
-//! pushed, which means sent before they are requested.
+//! Large files are transferred in 16 KiB pieces, called *chunk groups*. A group's *proof* is the
+//! part of the file's BLAKE3 hash tree that verifies the group against the file's digest.
 //!
-//! A stream opens with `length u32` and a [`BulkRequest`] in postcard. The answer depends on the
-//! request:
+//! The requester opens a stream and sends a `u32` length and a [`BulkRequest`] in the postcard
+//! encoding. What follows depends on the request. File sizes are sent as `u64`, and the size
+//! [`ABSENT`] means that the sender does not have the file.
 //!
-//! - `Get`: for each digest in order, `bytes u64` ([`ABSENT`] if the server does not have the file)
-//!   and that many bytes. For a file that was pushed, the answer is [`PUSHED`] and the number of
-//!   that push as `u64`.
-//! - `Parts`: the length of the whole file in the same way, and then the requested groups with
-//!   their proofs, in the bao format with groups of [`GROUP_BYTES`].
-//! - `Put`: the requester sends `bytes u64` and the data of each file. The answer is one byte, 1,
-//!   when all files are verified and visible.
+//! Uploads:
+//!
+//! - `Put`: the requester sends the size and data of each file. The server answers with the byte 1
+//!   once all files are verified and visible in its store.
+//! - `Offer`: the server downloads the file from the requester, and then answers as for `Put`.
+//! - `Resume`: the server first answers with the number of bytes that it already has, as `u64`.
+//!   Unless that is 0, it continues as for `Offer`.
+//! - `Push`: the requester sends small files before they are asked for, each as its digest, size
+//!   and data. There is no answer.
+//!
+//! Answers to downloads:
+//!
+//! - `Get`: the size and data of each file, in order. For a file that the server has already
+//!   pushed, the answer is [`PUSHED`] and the sequence number of that push as `u64`.
+//! - `Parts`: the size of the whole file, then the requested groups with their proofs. The format
+//!   is bao (verified streaming with BLAKE3), with groups of [`GROUP_BYTES`].
+//! - `Range`: the size of the whole file, then the part of the range that exists.
+//!
+//! Other answers:
+//!
 //! - `Have`: one byte for each digest, 1 or 0.
 //! - `SitePeers`: a length and the [`SitePeer`]s in postcard.
 //! - `SourceUrl`: a length and the URL, or a length of 0.
-//! - `Push`: for each file in turn, the requester sends the digest, `bytes u64` or [`ABSENT`], and
-//!   the data. There is no answer.
-//! - `PutSourceUrl`: one byte, 1.
-//! - `Proof`: a length and 64 bytes for each parent node on the path to the groups, or a length of
-//!   0.
-//! - `Range`: the length of the whole file as for `Get`, and the part of the range that exists.
-//! - `Offer`: one byte, 1, when the file is verified and visible.
-//! - `Resume`: the number of bytes that the server already has, as `u64`. Unless that is 0, the
-//!   rest follows as for `Offer`.
+//! - `PutSourceUrl`: the byte 1.
+//! - `Proof`: a length and 64 bytes for each parent node on the hash tree's path to the groups, or
+//!   a length of 0.
 
 use core::net::SocketAddr;
 
@@ -41,10 +48,10 @@ use crate::peer::is_name;
 use crate::task::FileRef;
 use crate::wire::bounded_decoder;
 
-/// Sent instead of a length if the server does not have the file.
+/// Sent instead of a file size if the server does not have the file.
 pub const ABSENT: u64 = u64::MAX;
 
-/// Sent instead of a length if the file was already pushed. Since version 9.
+/// Sent instead of a file size if the file was already pushed. Since version 9.
 pub const PUSHED: u64 = u64::MAX - 1;
 
 /// The size of a chunk group: the smallest part of a file that can be requested and verified.
@@ -178,7 +185,7 @@ impl BulkRequest {
     /// as [`DIGESTS_PER_REQUEST_MAX`] or [`PARTS_PER_REQUEST_MAX`].
     pub fn decode(bytes: &[u8]) -> Option<BulkRequest> {
         let (request, trailing_bytes) = bounded_decoder::take::<BulkRequest>(bytes).ok()?;
-        let is_within = match &request {
+        let is_within_limits = match &request {
             BulkRequest::Get(digests) | BulkRequest::Put(digests) | BulkRequest::Have(digests) => {
                 digests.len() <= DIGESTS_PER_REQUEST_MAX
             }
@@ -192,7 +199,7 @@ impl BulkRequest {
             | BulkRequest::Push => true,
             BulkRequest::Offer(file) | BulkRequest::Resume(file) => file.bytes <= FILE_BYTES_MAX,
         };
-        (trailing_bytes == 0 && is_within).then_some(request)
+        (trailing_bytes == 0 && is_within_limits).then_some(request)
     }
 
     /// Encodes a request with a length prefix.

@@ -9,7 +9,7 @@ use crate::path::RelPath;
 /// reply takes the same route back.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadOutput {
-    /// A request id, unique on its link, that the sender chooses and the reply echoes.
+    /// An id that the asking side chooses and the reply echoes. It is unique on its link.
     pub ask: u64,
     /// The task's master. `None` in a user's request, which goes to that master directly.
     pub master: Option<MasterId>,
@@ -35,9 +35,9 @@ pub enum OutputSource {
 /// The answer to a [`ReadOutput`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadOutputReply {
-    /// The id of the request.
+    /// The request's `ask` id.
     pub ask: u64,
-    /// The output, or the reason why there is none.
+    /// The output seen at the requested offset, or the reason why there is none.
     pub seen: Result<OutputChunk, OutputUnavailable>,
 }
 
@@ -68,7 +68,7 @@ pub enum OutputUnavailable {
 }
 
 /// Subscribes to the outcome of a task, regardless of its submitter, without marking it as
-/// delivered. Replaces any `Watch` on the link.
+/// delivered. Replaces any subscription that a `Watch` frame made on the same link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Follow {
     /// The task whose outcome is wanted.

@@ -1,5 +1,5 @@
-//! Tests the encoding of the frames that report full disks. Version 9 peers get errno 28 (`ENOSPC`)
-//! instead of the newer failures.
+//! Tests the encoding of the frames that report full disks. Protocol version 9 lacks the
+//! failures `NoRoom` and `DirectoryFull`, so its peers get errno 28 (`ENOSPC`) instead.
 
 use muster_proto::outcome::{AttemptEnd, AttemptReport, Failure, Loss};
 use muster_proto::wire::{Frame, Inventory, Reports};
@@ -8,6 +8,7 @@ use muster_proto::{MasterId, TaskId};
 use crate::golden::{decoded, encoded, encoded_for, golden};
 use crate::samples::{attempt_no, digest, run_result};
 
+/// Builds a frame that reports two failed attempts and one lost attempt.
 fn reports(lost_attempt: AttemptEnd, failures: [Failure; 2]) -> Frame {
     let ends = failures.map(|failure| AttemptEnd::Ran(run_result(Err(failure))));
     let report = |end| AttemptReport {
@@ -38,6 +39,7 @@ fn disk_full_frames_match_golden_files() {
         ..Default::default()
     });
     for frame in [disk_full_reports(), inventory] {
+        // The 10 in the file name is the protocol version.
         let name = format!("{:03}-{:?}.10.hex", frame.kind() as u16, frame.kind());
         golden(&name, &[encoded(&frame)], "a released payload is frozen");
         assert_eq!(decoded(&encoded(&frame)), Some(frame));

@@ -45,6 +45,7 @@ struct GroupRank {
     person: u32,
     priority: Reverse<i32>,
     waiting_per_lease: Reverse<u64>,
+    /// The queue position of the group's first waiting task, which breaks ties.
     first_position: u64,
     file: u64,
 }
@@ -55,6 +56,7 @@ pub(super) struct FileGroups {
     groups: FxHashMap<GroupKey, Group>,
     /// Each grouped task's group and queue position.
     by_task: FxHashMap<u32, (GroupKey, u64)>,
+    /// The ranks of the groups that have waiting tasks.
     order: BTreeSet<GroupRank>,
     /// Tasks that were queued since the last call of [`FileGroups::take_uninspected`].
     uninspected: Vec<u32>,
@@ -72,7 +74,7 @@ impl FileGroups {
         std::mem::take(&mut self.uninspected)
     }
 
-    /// Adds a waiting task, unless it has no large input.
+    /// Adds a waiting task to its group, if its largest input has at least `LARGE_BYTES_MIN`.
     pub fn add(
         &mut self,
         task: u32,

@@ -1,4 +1,8 @@
-//! Generates the tasks and input files of a validation workload.
+//! Generates the tasks and input files of a validation workload, which is both simulated and run on
+//! real processes to measure the simulator's error.
+//!
+//! Each task sleeps. In a workload with files, it also has two inputs: `shared` is the same for all
+//! tasks, and `own` is unique to the task.
 
 use muster_proto::task::{
     Argv, Command, FileRef, InputFile, InputKind, OutputFile, OutputLocation, OutputNeed, Policy,

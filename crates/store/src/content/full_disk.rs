@@ -4,8 +4,8 @@
 //! the cause would go unnoticed. Any code that frees space therefore first records that the disk
 //! was full.
 //!
-//! The time is also recorded in the store's neighbours: the other shared stores on the same host
-//! and disk.
+//! A full disk affects every store on it. The time is therefore also recorded in the store's
+//! *neighbours*, the other stores that are registered on this host and use the same disk.
 
 use std::fs::{self, File, FileTimes, OpenOptions};
 use std::io;
@@ -26,6 +26,7 @@ use crate::measure_space;
 #[derive(Debug)]
 pub(super) struct FullDiskTime {
     marker: File,
+    /// The store's root directory.
     dir: File,
     /// A symbolic link to the directory in which this host's stores are registered.
     neighbours: PathBuf,

@@ -140,8 +140,8 @@ impl Journal {
         self.next_lsn = replacement.next_lsn;
         self.durable = Lsn(replacement.next_lsn.0 - 1);
         self.bytes = replacement.bytes;
-        // Drop the writer first. If activating the manifest fails, the next commit then writes the
-        // manifest again before it acknowledges anything.
+        // Drop the writer first, in case activating the manifest fails. A commit that finds no
+        // writer writes the manifest again before it acknowledges anything.
         self.writer = None;
         activate_manifest(&self.dir)?;
         let manifest = replacement.manifest();

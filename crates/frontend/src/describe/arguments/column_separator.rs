@@ -33,7 +33,8 @@ impl ColumnSeparator {
         if pattern.is_none() && (text.contains('\\') || text.contains("(?")) {
             return Err("Muster cannot match this pattern as Perl does".to_owned());
         }
-        // Match text such as `||` or `**` literally, because it is not a usable pattern.
+        // Match the text literally if it does not compile, such as `**`, or matches the empty
+        // string, such as `||`. A valid pattern that ends in `*`, such as ` *`, stays a pattern.
         let pattern = pattern.filter(|pattern| !pattern.is_match("") || text.ends_with('*'));
         Ok(ColumnSeparator { text, pattern })
     }

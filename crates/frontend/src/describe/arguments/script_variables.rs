@@ -1,9 +1,9 @@
 //! Inserts arguments into shell scripts so that each argument stays one word, whatever it contains.
 //!
-//! A *plain* argument, which has no special characters, is inserted literally. Any other argument
-//! is assigned to a variable. For example, `cat {}` with the argument `a b` becomes `muster_1='a
-//! b'; cat "${muster_1}"`. No part of an argument is therefore executed as shell code, even if
-//! Muster misjudges the quotes around the placeholder `{}`.
+//! An argument without special characters is inserted literally. Any other argument is assigned to
+//! a variable. For example, `cat {}` with the argument `a b` becomes
+//! `muster_1='a b'; cat "${muster_1}"`. This way, no part of the argument is executed as shell
+//! code, even if Muster misjudges the `Context`: the kind of quotes around the placeholder `{}`.
 //!
 //! The generated text must stay stable, because it is stored in job logs and hashed into task
 //! digests.
@@ -37,10 +37,11 @@ impl Variables {
     /// Returns the script text that replaces one placeholder with the arguments `values`. The text
     /// is safe to run only if [`check_value`] accepts every value.
     pub(super) fn substitute(&mut self, values: &[String], context: Context) -> String {
-        if values.iter().all(|value| is_plain(value)) {
+        if values.iter().all(|value| needs_no_quotes(value)) {
             return values.join(" ");
         }
         match context {
+            // The placeholder is outside quotes.
             Context::Plain => {
                 let words = values
                     .iter()
@@ -50,7 +51,10 @@ impl Variables {
             Context::Double => self.assign(&values.join(" ")),
             // Close the single quotes, insert the variable in double quotes, and reopen them.
             Context::Single => format!("'\"{}\"'", self.assign(&values.join(" "))),
+            // The same for `$'...'`.
             Context::Escaped => format!("'\"{}\"$'", self.assign(&values.join(" "))),
+            // A variable does not help here: `$((...))` evaluates its value, and a literal here
+            // document does not expand it. `check_value` rejects the unsafe values.
             Context::Arithmetic | Context::Literal => values.join(" "),
             // Replace line breaks, which would end the comment. This is harmless, because no
             // program reads the text.
@@ -85,7 +89,7 @@ impl Variables {
 /// Rejects a value that the shell could execute, because it cannot be quoted in `context`.
 pub(super) fn check_value(value: &str, context: Context) -> Result<(), InvalidArguments> {
     let (place, remedy) = match context {
-        Context::Arithmetic if !is_plain(value) => ("$(( ))", "pass a number"),
+        Context::Arithmetic if !needs_no_quotes(value) => ("$(( ))", "pass a number"),
         Context::Literal if value.contains('\n') => (
             "a here document with a quoted delimiter",
             "remove the quotes from the delimiter",
@@ -106,13 +110,13 @@ pub(super) fn check_value(value: &str, context: Context) -> Result<(), InvalidAr
 }
 
 /// Whether a shell reads the text as one literal word, both inside and outside quotes.
-fn is_plain(value: &str) -> bool {
-    let is_plain = |character: char| {
+fn needs_no_quotes(value: &str) -> bool {
+    let is_ordinary = |character: char| {
         // The excluded range is Unicode's private use area.
         character.is_alphanumeric() && !('\u{e000}'..='\u{f8ff}').contains(&character)
             || "_-./:@%+".contains(character)
     };
-    !value.is_empty() && value.chars().all(is_plain)
+    !value.is_empty() && value.chars().all(is_ordinary)
 }
 
 #[cfg(test)]

@@ -38,7 +38,7 @@ impl Ensemble {
         self.settings.direct_dir = Some(os_text::encode(dir.as_os_str().as_bytes()).into_owned());
         // The first attempt consumes the staged copy. A second attempt would need the same
         // contents, but the user may have changed the original file by then. Therefore stage inputs
-        // only if tasks are not retried.
+        // only if tasks are neither retried nor aborted and rerun for being slow (fast abort).
         let policy = &self.settings.policy;
         if policy.retries == 0 && policy.fast_abort_percent.is_none() {
             self.direct_inputs = Some(Mutex::new(staging));

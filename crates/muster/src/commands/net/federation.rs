@@ -257,6 +257,7 @@ fn check_standby(project: &str, status: &StatusReply, steps: &mut Steps) {
     let Some(standby) = &status.standby else {
         return;
     };
+    // `Steps::add_problems` reports these problems, so do not repeat them.
     if status
         .problems()
         .any(|problem| matches!(problem.kind.name, "standby_silent" | "standby_unreachable"))
@@ -325,7 +326,7 @@ fn check_sites(
 }
 
 /// Reports the pools that start no workers, and the sites that have neither a pool nor a connected
-/// worker (`below == 0`).
+/// worker or foreman below them.
 fn check_pools(status: &StatusReply, steps: &mut Steps) {
     for (site, idle) in &status.idle_pools {
         let text = format!(

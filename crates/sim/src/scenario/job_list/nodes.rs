@@ -6,7 +6,7 @@ use super::{JobKind, JobList, ListedTask};
 impl JobList {
     /// Splits each multi-node job that is too large for a worker into one task per node. `fits`
     /// tells whether a job fits a worker. The new tasks keep the job's ID and its place in the
-    /// list, and share its resources.
+    /// list, and divide its resources among them.
     pub(in crate::scenario) fn split_by_node(&mut self, fits: &dyn Fn(&JobKind) -> bool) {
         let is_too_wide = |job: &ListedTask, kind: &JobKind| job.nodes > 1 && !fits(kind);
         let count = self
@@ -14,7 +14,8 @@ impl JobList {
             .iter()
             .filter(|job| is_too_wide(job, &self.kinds[job.kind]))
             .count();
-        // Dependencies refer to positions in the list, so a list with dependencies is not changed.
+        // Leave a list with dependencies (`links`) unchanged. They refer to positions in the list,
+        // which splitting would shift.
         if count == 0 || self.jobs.iter().any(|job| job.links.is_some()) {
             return;
         }
