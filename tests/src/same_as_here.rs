@@ -138,6 +138,7 @@ impl Case<'_> {
             let other = shell_quote(Self::pick(self.rng, &self.files));
             let dir = shell_quote(Self::pick(self.rng, &self.directories));
             let new = shell_quote(&self.new_name());
+            // `NEW` and `OTHER` are placeholders for the paths `new` and `other`.
             let parts: [&[u8]; 3] = match self.rng.below(13) {
                 0 => [b"cp ", &file, b" NEW"],
                 1 => [b"cp -p ", &file, b" NEW"],
@@ -250,7 +251,7 @@ fn random_scripts_give_the_same_files_as_without_muster() {
         run_to_end(command, SOON).ended_with(0);
         let actual = list(&sandbox);
         for (name, entry) in &original {
-            // A file that the script deleted in the sandbox must still be here, unchanged.
+            // A file that the script deleted in the sandbox must remain in the user's directory.
             let is_gone = !expected.contains_key(name);
             let expected_entry = expected.get(name).filter(|_| !is_gone).unwrap_or(entry);
             assert_eq!(

@@ -7,6 +7,9 @@
 //! that they still run, receives their stored results again, and issues new leases only for tasks
 //! that no child holds.
 //!
+//! The diagram shows a task's stages. A task is `Arriving` while the master downloads the files of
+//! the result that a child has reported.
+//!
 //! ```text
 //!            submit              place                report           all files here
 //! (unknown) ────────> Ready ───────────────> Leased ──────────> Arriving ──────────────> accounted ──> delivered
@@ -19,11 +22,12 @@
 //! and `views` answers queries. Each module documents the state that it owns, and takes any other
 //! state as arguments. Only `router` sees all modules: it dispatches inputs and orders the steps.
 //!
-//! The driver works in *turns*: a batch of inputs followed by a tick. Inputs mostly just change the
-//! state, and the tick emits the collected effects. A burst of reports therefore costs one frame of
-//! acknowledgements and one frame of new tasks for each child.
+//! The state machine does no IO. A *driver* handles sockets, files and clocks, and calls it in
+//! *turns*: a batch of inputs followed by a tick. Inputs mostly just change the state, and the tick
+//! emits the collected effects. A burst of reports therefore costs one frame of acknowledgements
+//! and one frame of new tasks for each child.
 //!
-//! `muster-sched` chooses the child for each task. The driver handles sockets, files and clocks.
+//! `muster-sched` chooses the child for each task.
 //!
 //! # Where to change what
 //!
@@ -65,8 +69,8 @@
 //! | outcome delivered | `router::outcomes` | `users::delivery` | `Delivered` |
 //! | files unreferenced | `router::turn` | `files::deletion` | `Freed`, for site outputs |
 //!
-//! After delivery, the master forgets the task unless a retry or a key needs it. A function can
-//! write a record only if it takes `&mut MasterJournal`.
+//! After delivery, the master forgets the task unless it may still be retried, or was submitted
+//! with a task key. A function can write a record only if it takes `&mut MasterJournal`.
 
 mod attempts;
 mod chains;

@@ -54,6 +54,7 @@ pub struct SbatchJob {
     pub memory_mib: u64,
     #[serde(skip_serializing_if = "is_default")]
     pub limit_minutes: Option<u64>,
+    /// The signal that warns the job of its time limit, from `--signal`.
     #[serde(skip_serializing_if = "is_default")]
     pub warning: Option<TimeLimitSignal>,
     #[serde(skip_serializing_if = "is_default")]
@@ -65,8 +66,8 @@ pub struct SbatchJob {
     /// Maximum number of array elements that may run at once.
     #[serde(skip_serializing_if = "is_default")]
     pub running_max: Option<u32>,
-    /// The original number of a job that was requeued after it ended. Other jobs use their task's
-    /// ID.
+    /// A job's number is normally its Muster task's ID. A job that is requeued after it has ended
+    /// becomes a new task, and keeps its original number here.
     #[serde(skip_serializing_if = "is_default")]
     pub number: Option<u64>,
     /// Options such as `account` and `comment`, by name. They are stored only for display, except
@@ -120,7 +121,7 @@ impl SbatchJob {
         })
     }
 
-    /// Returns the task template: the settings that all of the job's tasks share.
+    /// Returns the settings for the job's Muster task. An array has one task per element.
     pub fn template(&self, working_dir: InPlace) -> Result<Template> {
         let description = serde_json::to_string(self)?;
         ensure!(
@@ -131,7 +132,8 @@ impl SbatchJob {
             command: Command::Exec(task_command(None)?),
             in_place: Some(working_dir),
             running_max: self.running_max,
-            // A requeued job must keep its ID. Checkpointing lets a task restart under the same ID.
+            // A job that is requeued while it runs must keep its ID. Checkpointing lets a task
+            // restart under the same ID.
             checkpoint: true,
             batch_job: Some(description),
             resources: Resources {

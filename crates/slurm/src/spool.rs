@@ -26,7 +26,7 @@ pub struct Launch {
     pub place: InPlace,
 }
 
-/// The state of a job's latest attempt.
+/// The state of a job's latest run, also called an attempt. Requeuing starts a new attempt.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Run {
     pub host: String,
@@ -59,7 +59,8 @@ pub enum ControlRequest {
     SignalSteps(i32, Option<u32>),
 }
 
-/// The spool files of one job.
+/// The spool files of one job. All jobs of an array share the `spool` directory, and each has its
+/// own subdirectory, `job_dir`.
 #[derive(Debug)]
 pub struct SpooledJob {
     spool: PathBuf,
@@ -132,7 +133,8 @@ impl SpooledJob {
     pub fn clear(&self) -> io::Result<()> {
         fs::create_dir_all(&self.job_dir)?;
         fs::read_dir(&self.job_dir)?.try_for_each(|entry| fs::remove_file(entry?.path()))?;
-        // Create the file now, because NFS clients cache failed lookups.
+        // Create the empty request file now. An NFS client caches a failed lookup, so the job could
+        // overlook a file that is created later.
         fs::write(self.job_dir.join(REQUESTS), "")
     }
 

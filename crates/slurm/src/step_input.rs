@@ -1,4 +1,4 @@
-//! Broadcasts the standard input of `srun` to every process that it starts.
+//! Broadcasts the standard input of `srun` to its tasks, which are the processes that it starts.
 
 use std::io::{self, Read as _, Write as _};
 use std::process::ChildStdin;

@@ -3,16 +3,20 @@
 //!
 //! - `segment-N`: many small objects in one file, written only by the process that owns the store;
 //!   see `small_files`.
-//! - `objects/a/<digest>`: an object in its own read-only file, called a separate file.
+//! - `objects/a/<digest>`: an object in its own read-only file, called a separate file. `a` stands
+//!   for the digest's first hexadecimal digit.
 //! - `objects-x/a/<digest>`: an executable variant of the file.
 //! - `tmp/`: files that are being written.
 //! - `partial/`: files that are arriving in parts.
 //! - `proofs/a/<digest>`: the hashes that verify the parts of a large file.
 //!
-//! An object appears only when it is complete and verified, so several processes (a worker and its
-//! slot supervisors) can share a store without locking. A verified file gets a *seal*, a mark in
-//! its metadata that any write invalidates, so that it need not be hashed again. A *stamp* is a
-//! snapshot of a file's metadata, used to detect changes.
+//! An object appears only when it is complete and verified, so several processes can share a store
+//! without locking. For example, a worker owns a store and shares it with the helper processes that
+//! run its tasks.
+//!
+//! To avoid hashing a file again, the store *seals* it after verifying it: it puts a mark into the
+//! file's metadata that any write invalidates. If a file cannot be sealed, the process instead
+//! remembers the file's *stamp*, a snapshot of its metadata, and checks that for changes.
 //!
 //! A file that also exists elsewhere is not synced, so a power cut may truncate it.
 //! [`ContentStore::verify`] detects this. If the store holds the only copy, the file is synced
@@ -98,8 +102,9 @@ pub struct ContentStore {
     slot_files: Mutex<slot_files::SlotFiles>,
     /// The digests for which an [`Upload`] is open.
     uploads: Mutex<BTreeSet<Digest>>,
-    /// Whether the file that reserves disk space for the journal exists.
+    /// Whether a placeholder file currently reserves disk space for the journal.
     has_journal_reserve: Mutex<bool>,
+    /// When the disk was last found full.
     full_disk: FullDiskTime,
     corrupt_found: AtomicU64,
     /// Disk space reserved for incoming files.
@@ -346,6 +351,7 @@ impl ContentStore {
     /// Returns [`ContentError::Absent`] if the store lacks the object. A read error does not mean
     /// that the object is corrupt.
     pub fn verify(&self, digest: Digest) -> Result<bool, ContentError> {
+        // Reading a small object verifies it, and removes it if it is corrupt.
         let is_small = self.locate(digest).is_some();
         let is_intact = self.read_small(digest)?.is_some();
         if is_small || is_intact {
@@ -650,8 +656,8 @@ const PARTIAL_AGE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 /// Read size for large files: enough for BLAKE3 to use its full SIMD width and to amortize system
 /// calls.
 pub const READ_BYTES: usize = 1 << 20;
-/// The maximum size of a per-file buffer. The allocator would map a larger buffer afresh each time,
-/// and the page faults would cost more than the copy.
+/// The maximum buffer size for smaller files. The allocator would map a larger buffer afresh for
+/// each file, and the page faults would cost more than the copy.
 pub const BUFFER_BYTES: usize = 64 << 10;
 /// The minimum size of a read buffer.
 const SMALL_READ_BYTES: usize = 4 << 10;

@@ -98,8 +98,8 @@ impl Worker {
             }
             self.park(key);
         }
-        // From now on, stage a parked attempt only if the total input size stays within what the
-        // unparked attempts need now, because no more than that is known to fit.
+        // Only the inputs that are still needed now are known to fit. Make their total size the
+        // limit for admitting parked attempts.
         self.admission.limit(self.cache.bytes_needed());
         self.delete_idle_files(out) || !to_park.is_empty()
     }
@@ -121,6 +121,6 @@ impl Worker {
     }
 }
 
-/// How many times a run is tried alone on a full disk. Several tries are needed because deleting
-/// files does not free their space immediately.
+/// How many times a task is tried if it finds the disk full while no other task runs. Several tries
+/// are needed because deleting files does not free their space immediately.
 const FULL_DISK_RETRIES_MAX: u32 = 3;

@@ -1,8 +1,9 @@
 //! Runs a workflow's jobs on workers, by submitting each job as a task to a master. The master is
 //! either embedded in this process or remote.
 //!
-//! A job has three identifiers. The caller chooses its job number. The client-side queue counts
-//! from 1, so it knows job 0 by the queue number 1. The master later assigns a `TaskId`.
+//! A job has three identifiers. The caller gives it a job number, counted from 0. The client
+//! library's queue (`QueueHandle`) counts from 1, so the job's queue number is one higher. The
+//! master later assigns a `TaskId`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -113,7 +114,8 @@ impl MasterQueue {
         self.queue.add_sites(workers).map_err(command_error)
     }
 
-    /// Enables starting workers through a batch system whenever jobs are waiting.
+    /// Enables starting workers through a batch system, such as Slurm, whenever the workflow has
+    /// waiting jobs.
     pub fn add_batch_workers(&mut self, system: &str, workers: usize, options: Option<&str>) {
         self.batch_workers = Some(BatchWorkers::new(
             system,
@@ -138,10 +140,10 @@ impl MasterQueue {
             .for_each(|batch| batch.remove_job(batch_options));
     }
 
-    /// Checks that jobs can be submitted to the batch system.
+    /// Checks that workers can be submitted to the batch system.
     ///
     /// # Errors
-    /// Fails if jobs cannot be submitted.
+    /// Fails if workers cannot be submitted.
     pub fn check_batch_workers(&mut self) -> Result<(), CommandError> {
         Ok(self
             .batch_workers
@@ -184,6 +186,7 @@ impl MasterQueue {
     /// # Errors
     /// Fails if one of the job's files cannot be read or has no valid name in the sandbox.
     pub fn submit(&mut self, job: &WorkflowJob) -> Result<Vec<InputFile>, CommandError> {
+        // A custom resource ties the job to the workers that were started with its batch options.
         let custom_resources = self
             .batch_workers
             .as_mut()
@@ -200,7 +203,7 @@ impl MasterQueue {
         Ok(inputs)
     }
 
-    /// Returns the inputs that a job would have if it were submitted now.
+    /// Hashes a job's input files and returns them as `submit` would, without submitting the job.
     ///
     /// # Errors
     /// Fails if one of the job's files cannot be read or has no valid name in the sandbox.
@@ -425,8 +428,8 @@ fn outputs(job: &WorkflowJob) -> Result<Vec<NewOutput>, CommandError> {
         // Download destinations must be absolute.
         let path = std::path::absolute(local_path).map_err(SystemError)?;
         let mut declared = NewOutput::required(name, path);
-        // Declare such an output twice: to be kept at the worker's site if the job succeeds, and to
-        // be downloaded if it fails.
+        // An output that stays at the worker's site is still downloaded if the job fails. So
+        // declare it twice, once for success and once for failure.
         if job.outputs_kept_at_site.contains(&output.sandbox_name) {
             outputs.push(NewOutput {
                 name: declared.name.clone(),

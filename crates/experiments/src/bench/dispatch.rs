@@ -106,8 +106,8 @@ async fn dispatch(args: &DispatchArgs) -> Result<DispatchResults, CommandError> 
     } else {
         args.tasks.clamp(2, 4_000)
     };
-    let bare_loop = || bare_loop(clock, &args.program, baseline_runs / 2);
-    let first_half_seconds = bare_loop()?;
+    let measure_half_baseline = || measure_baseline(clock, &args.program, baseline_runs / 2);
+    let first_half_seconds = measure_half_baseline()?;
     let scratch = command_scratch(Cleanup::Remove)?;
     let plan = FederationPlan {
         sites: 1,
@@ -129,13 +129,14 @@ async fn dispatch(args: &DispatchArgs) -> Result<DispatchResults, CommandError> 
     let cpu_before = cpu_time::by_role();
     let (seconds, failed) = run_burst(clock, client, &template(command), args.tasks).await?;
     let mut processor_us = cpu_time::by_role();
-    for (role, seconds) in &mut processor_us {
-        let used = *seconds - cpu_before.get(role).copied().unwrap_or(0.0);
-        *seconds = 1e6 * used / f64::from(args.tasks);
+    // Convert each role's total CPU seconds to microseconds per task.
+    for (role, time) in &mut processor_us {
+        let used_seconds = *time - cpu_before.get(role).copied().unwrap_or(0.0);
+        *time = 1e6 * used_seconds / f64::from(args.tasks);
     }
     let master_rss_bytes = client.status().await?.rss_bytes;
     federation.stop().await;
-    let baseline_seconds = first_half_seconds + bare_loop()?;
+    let baseline_seconds = first_half_seconds + measure_half_baseline()?;
     // The baseline was measured in two halves, each rounded down to a whole number of runs.
     let spawn_limit_per_s =
         (!args.null).then(|| f64::from(baseline_runs / 2 * 2) / baseline_seconds);
@@ -211,8 +212,8 @@ async fn run_burst(
         let mut failed = 0;
         while let Some(outcomes) = watch.next_outcomes().await? {
             failed += outcomes.iter().filter(|outcome| !outcome.is_done()).count() as u64;
-            let done: Vec<TaskId> = outcomes.iter().map(|outcome| outcome.task).collect();
-            client.mark_delivered(&done).await?;
+            let ended: Vec<TaskId> = outcomes.iter().map(|outcome| outcome.task).collect();
+            client.mark_delivered(&ended).await?;
         }
         Ok::<u64, CommandError>(failed)
     };
@@ -240,7 +241,7 @@ async fn measure_idle_latency(clock: Clock, client: &Client) -> Result<IdleLaten
 
 /// Measures the baseline: runs `program` `runs` times on two threads, without Muster. Returns the
 /// elapsed seconds.
-fn bare_loop(clock: Clock, program: &Path, runs: u32) -> Result<f64, CommandError> {
+fn measure_baseline(clock: Clock, program: &Path, runs: u32) -> Result<f64, CommandError> {
     let start = clock.now();
     let remaining = AtomicU32::new(runs);
     let decrement = |remaining: u32| remaining.checked_sub(1);

@@ -1,6 +1,9 @@
-//! Activates and deactivates reserves. A reserve holds tasks, called entries, that the site may
-//! start while their master is disconnected. Activation turns the entries into leases, and
-//! deactivation ends those that have not started.
+//! Activates and deactivates reserves, which keep a site busy while a master is disconnected.
+//!
+//! A reserve is a set of waiting tasks ("entries") that the master has sent in advance. When the
+//! link is lost, the foreman activates the reserve: it turns the entries into leases, as if the
+//! master had assigned them. When the master reconnects, the foreman deactivates the reserve, which
+//! ends the leases that are still waiting.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -98,8 +101,8 @@ impl Foreman {
         let reserve = self.reserves.by_master.entry(master).or_default();
         if !std::mem::replace(&mut reserve.is_active, true) {
             // Assignments carry the master's epoch, which increases when the master restarts, and
-            // workers ignore an old epoch. Take the epoch from the journal, because a restarted
-            // foreman has no other source for it.
+            // workers ignore assignments with an old epoch. Take the epoch from the journal,
+            // because a restarted foreman has no other source for it.
             if let Some((epoch, _)) = self.journal.spool().processes.get(&master) {
                 let master_state = self.links.masters.entry(master).or_default();
                 master_state.epoch = master_state.epoch.max(*epoch);
@@ -128,6 +131,7 @@ impl Foreman {
                 .map(|(.., task)| task)
                 .collect();
         }
+        // `pending` is in reverse order, so the next tasks are at its end.
         let batch = reserve.pending.split_off(
             reserve
                 .pending
@@ -225,6 +229,7 @@ impl Foreman {
         // is no longer used, but only for tasks that it assigned itself, so release the reserve's
         // classes here.
         leases.release_classes(master);
+        // Check later whether any remaining lease is stranded, with no child that can run it.
         leases.may_have_stranded = true;
     }
 }

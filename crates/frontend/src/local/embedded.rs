@@ -2,9 +2,9 @@
 //! command.
 //!
 //! `muster run`, `muster demo` and the Python module use it, so that users need not start any
-//! daemon. The children run this executable, listen on loopback, and keep their own keys and all
-//! files in one directory. A child that exits is restarted with its state. All children exit with
-//! the parent process, even if it is killed.
+//! daemon. The children run this executable, listen on loopback by default, and keep their keys and
+//! all files in one directory. A child that exits is restarted with its state. All children exit
+//! with the parent process, even if the parent is killed.
 //!
 //! The caller is responsible for removing the directory.
 
@@ -317,7 +317,8 @@ impl FederationPlan {
     }
 
     /// Returns the directory in which processes of a site share files. If there is only one site,
-    /// the master shares it too. Several sites use the network, as separate campuses would.
+    /// the master uses the same directory. Otherwise files move between the master and the sites
+    /// over the network, as they would between real sites.
     fn share_dir(&self, site: &str) -> String {
         let site = if self.sites == 1 { HOME_SITE } else { site };
         share_dir_of(&self.dir, site).to_string_lossy().into_owned()

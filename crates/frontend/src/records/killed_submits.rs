@@ -30,8 +30,9 @@ pub async fn complete_index(client: &Client) -> Result<SubmittedTasks, CommandEr
             && RunRecord::open(&state, run)?.is_some_and(|record| !record.is_running)
             && let Some(submit) = client.submit_by_key(key).await?
         {
-            // Pair each task id with its position in the command's argument list. The master counts
-            // positions (`row`) from 0, and the local record counts them from 1.
+            // Pair each task id with its row in the command's argument list. `submit.runs` holds
+            // ranges of consecutive ids, each with its first row. The master counts rows from 0,
+            // and the local record counts them from 1.
             let numbered_tasks = submit
                 .runs
                 .iter()

@@ -25,7 +25,8 @@ enum LegacyStatePart {
     Sessions(Vec<(u64, Session)>),
     SiteOutputs(Vec<(Digest, SiteOutput)>),
     SurplusCopies(Vec<(Peer, Digest)>),
-    /// Each tuple holds a task's number, body, run time and output digests.
+    /// The tasks that made outputs. Each tuple holds a task's number,
+    /// body, run time and output digests.
     Makers(Box<Template>, Vec<(TaskId, TaskBody, Span, Vec<Digest>)>),
     Recomputing(Vec<(TaskId, Vec<Digest>)>),
     Unsuccessful(Vec<TaskId>),

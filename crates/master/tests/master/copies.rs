@@ -53,6 +53,7 @@ fn copy_accepts_only_results_of_its_own_tasks() {
     let mut harness = Harness::with(&copy_with_tasks(1), |_| {});
     harness.submit_tasks(template(0), 2);
     let foreman = harness.connect(&peer(Role::Foreman, "f1"));
+    // A foreman reports the original's attempts: tasks 1 and 2 have succeeded, and 3 still runs.
     let original_attempt = |task| (TaskId(task), attempt_no(1, 1));
     harness.succeed(foreman, original_attempt(1));
     harness.succeed(foreman, original_attempt(2));
@@ -72,7 +73,8 @@ fn attempts_from_another_copys_take_over_are_rejected() {
     let mut harness = take_over(&copy, 2).restart();
     let foreman = harness.connect(&peer(Role::Foreman, "f1"));
     harness.succeed(foreman, (TaskId(1), attempt_no(other_copy_epoch.0, 1)));
-    // Epoch 3 can be a restart of the original master, so this result is accepted.
+    // A take-over derives a large epoch from the clock. The small epoch 3 can therefore be a
+    // restart of the original master, so this result is accepted.
     harness.succeed(foreman, (TaskId(2), attempt_no(3, 1)));
     assert_eq!(finished_tasks(&harness), [TaskId(2)]);
 }
@@ -117,7 +119,8 @@ fn copy_rejects_the_originals_result_of_a_site_output_reader() {
     let mut harness = take_over(&original.journal, 1);
 
     let foreman = harness.connect(&peer(Role::Foreman, "f1"));
-    // The original master leased this attempt, which read an output that task 1 left at the site.
+    // The original master leased this attempt at task 2. The copy rejects its result, because the
+    // attempt read an output that task 1 left at the site.
     harness.succeed(foreman, reader);
 
     assert_eq!(finished_tasks(&harness), [TaskId(1)]);
@@ -128,6 +131,8 @@ fn later_take_over_gets_a_higher_epoch_from_the_clock_or_a_child() {
     let copy = copy_with_tasks(1);
     let earlier = take_over(&copy, 100).master.epoch();
     assert!(take_over(&copy, 101).master.epoch() > earlier);
+    // This take-over's clock is behind, so its epoch is too low. A worker tells the master to raise
+    // the epoch, and the master closes the link so that the worker reconnects under the new epoch.
     let mut slow_clock = take_over(&copy, 1);
     let worker = slow_clock.add_worker("w1", 1);
     let epoch = Epoch(earlier.0 + 1_000);
@@ -165,11 +170,11 @@ fn copy_with_tasks(count: usize) -> Vec<MasterEvent> {
     original.journal
 }
 
-/// Takes over from a copied journal, `second` seconds after a fixed wall-clock time.
-fn take_over(copy: &[MasterEvent], second: u64) -> Harness {
+/// Takes over from a copied journal, `offset_s` seconds after a fixed wall-clock time.
+fn take_over(copy: &[MasterEvent], offset_s: u64) -> Harness {
     Harness::with(copy, |config| {
         config.take_over = Some(Epoch(0));
-        config.wall.ms = (1_800_000_000 + second) * 1_000;
+        config.wall.ms = (1_800_000_000 + offset_s) * 1_000;
     })
 }
 

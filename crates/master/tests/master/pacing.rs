@@ -30,7 +30,7 @@ fn tasks_of_a_submit_start_at_intervals() {
     };
     harness.submit_tasks(paced, 3);
     harness.submit_tasks(template(0), 1);
-    // Tasks 2 and 3 wait for the interval. Task 4 belongs to the submit without one.
+    // Tasks 2 and 3 wait for the interval. Task 4 belongs to the submit that has no interval.
     assert_eq!(take_assigned_ids(&mut harness, worker), [1, 4]);
     assert_eq!(harness.wait_cause(2), Some(WaitCause::Paced));
     // The interval begins when the first task starts, not when it is assigned.
@@ -107,6 +107,7 @@ fn the_interval_holds_for_the_next_template_of_a_submit() {
     harness.succeed(worker, first(1));
     harness.take_frames(worker);
 
+    // The template differs, but it has the same `SubmitKey`, so it continues the same submit.
     harness.submit_tasks(
         Template {
             category: "other".to_owned(),
@@ -134,6 +135,8 @@ fn a_speculative_run_at_a_site_counts_for_the_limit() {
         );
         harness.take_frames(site);
 
+        // Task 1 runs at the site. A limit of 1 forbids its copy. A limit of 2 permits the copy,
+        // which then uses up the limit. Either way, task 2 must wait.
         harness.receive(site, speculation_request());
         let worker = harness.add_worker("w1", 1);
 
@@ -159,6 +162,7 @@ fn the_interval_after_a_speculative_run_at_a_site_begins_with_its_start() {
 
     harness.advance(Span::secs(60));
     assert_eq!(take_assigned_ids(&mut harness, worker), []);
+    // This second start report is for the speculative run.
     harness.start(site, &[first(1)]);
     harness.advance(Span::secs(2));
     assert_eq!(take_assigned_ids(&mut harness, worker), [2]);

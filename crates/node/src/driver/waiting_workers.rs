@@ -1,5 +1,5 @@
 //! Runs many workers in one process, for benchmarks. Instead of running a task's command, they
-//! sleep.
+//! only wait for as long as the command would take.
 //!
 //! Each worker has a real state machine, driver, certificate and connections. The workers share one
 //! store, and neither measure its disk nor renew their certificates.
@@ -123,8 +123,8 @@ impl LocalEffects<RunnerCommand> for WaitingRunner {
                 let event = RunnerEvent::OutputRead(read, Err(OutputUnavailable::NoFile));
                 self.results.try_send(event).ok();
             }
-            // Ignore a recall, which asks to give back a run that has not started, because queued
-            // runs count as started here.
+            // A recall applies only to runs that have not started. This runner treats every run as
+            // started, even while it waits for the slot.
             RunnerCommand::Recall(_) | RunnerCommand::Extend(..) | RunnerCommand::FreeSpace => {}
         }
     }

@@ -27,8 +27,8 @@ pub(super) fn rclone() -> Command {
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::null());
-    // SAFETY: the closure only makes one system call. It ensures that an upload does not outlive
-    // the foreman.
+    // Stop rclone when this process dies, so that no upload outlives it.
+    // SAFETY: the closure only makes one system call.
     unsafe { command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::TERM))?)) };
     command
 }
@@ -146,6 +146,8 @@ fn read_all(child: &mut Child, abort: &AtomicBool, sink: Sink<'_>) -> io::Result
 const DIRECTORY_NOT_FOUND: i32 = 3;
 const FILE_NOT_FOUND: i32 = 4;
 const NOTHING_TRANSFERRED: i32 = 9;
+
+/// How often the `abort` flag is checked while rclone prints nothing.
 const ABORT_INTERVAL: Timespec = Timespec {
     tv_sec: 0,
     tv_nsec: 100_000_000,

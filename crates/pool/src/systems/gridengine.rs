@@ -44,7 +44,7 @@ impl Handler for GridEngine {
     }
 
     /// Uses XML, because other formats truncate job names. `-s prs` explicitly requests pending,
-    /// running and suspended jobs, because `.sge_qstat` may filter them.
+    /// running and suspended jobs, because defaults in the user's `.sge_qstat` may hide them.
     fn list(
         &self,
         _definition: &Definition,
@@ -201,6 +201,7 @@ fn end_cause(record: &str) -> Option<JobEndCause> {
         let mut fields = record.lines().filter_map(|line| line.split_once(' '));
         Some(fields.find(|(key, _)| *key == name)?.1.trim())
     };
+    // The `category` field holds the job's `qsub` requests, such as `-l h_rt=60,h_vmem=1G`.
     let requested_limit = |name: &str| {
         let mut requests = field("category")?.split([' ', ',']);
         requests.find_map(|entry| entry.strip_prefix(name))

@@ -20,6 +20,7 @@ pub(super) struct RunTimes {
     /// The moving average in units of 1/256 us, so that bit shifts do not lose the precision of
     /// short runs.
     recent: u64,
+    /// Whether the next sample replaces `recent` instead of being averaged into it.
     is_outdated: bool,
 }
 
@@ -84,7 +85,7 @@ pub(super) struct Categories {
     by_name: BTreeMap<Arc<str>, u32>,
     /// Categories without a class, keyed by `idle_since`.
     idle: BTreeMap<u64, u32>,
-    /// Counts the calls to `release`, which tells which category has been idle longest.
+    /// A logical clock that advances with each `release`. It orders the idle categories by age.
     clock: u64,
 }
 
@@ -157,6 +158,7 @@ impl Categories {
 
 /// Each new sample has a weight of 1/8, so the moving average adapts within about twenty runs.
 const WEIGHT_BITS: u32 = 3;
+/// The number of fractional bits in `RunTimes::recent`.
 const SCALE_BITS: u32 = 8;
 /// The cap on one run time: a hundred years, which still fits after scaling.
 const WALL_US_MAX: u64 = 100 * 366 * 86_400 * 1_000_000;

@@ -42,9 +42,9 @@ pub struct CatalogChaosReport {
     pub pauses: usize,
     /// Membership changes.
     pub membership_changes: usize,
-    /// Changes delivered to the watching client.
+    /// Changes delivered to the watcher, a client that subscribes to changes of the keys.
     pub watched_changes: usize,
-    /// How often the watching client fell behind log compaction, and had to list all keys again.
+    /// How often the watcher fell behind log compaction, and had to list all keys again.
     pub watcher_relists: usize,
     /// Simulated events.
     pub events: u64,
@@ -251,9 +251,9 @@ impl ChaosRun {
         } else {
             host
         };
-        // Choose only among faults that can expose the target mutant: 0-2 crash, 3-4 pause, 5-7
-        // partition, 8 lose a disk, 9 replace a replica, 10 kill a majority, 11 change the network
-        // and disk conditions.
+        // Choose only among faults that can expose the target mutant. A fault with several numbers
+        // is more likely: 0-2 crash, 3-4 pause, 5-7 partition, 8 lose a disk, 9 replace a replica,
+        // 10 kill a majority, 11 change the network and disk conditions.
         let fault_kinds: &[u64] = match self.target {
             CatalogMutant::None => &[0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11],
             CatalogMutant::LeaseRead | CatalogMutant::ReferToLeader => &[3, 5],

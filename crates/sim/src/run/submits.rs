@@ -1,12 +1,12 @@
 //! Converts a scenario's `[[work]]` tables to the submits that a real user would send. A submit
 //! consists of tasks and a template, which holds their common settings.
 //!
-//! A table either lists its tasks, one per row ("job") of a job list, or has them generated from a
-//! count.
+//! A table with `tasks = 200` generates 200 tasks with one template. A table with a job list
+//! instead has one task ("job") per row, and one template per distinct combination of settings
+//! (`JobKind`). A row may also link its job into a task graph, by naming predecessors, inputs and
+//! outputs (`TaskLinks`).
 //!
-//! Jobs with the same settings have the same "kind" and share a template. A job's "links" are its
-//! predecessors and named files. Simulated files have no contents, so their digests are derived
-//! from seeds.
+//! Simulated files have no contents, so their digests are derived from seeds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -40,8 +40,8 @@ struct SubmitPlan<'a> {
     last_submit_first_task: u64,
     /// The space left in the last submit's frame.
     free_bytes: usize,
-    /// Maps `(table index, job number)` to `(task number, submit time)` for each job with links, so
-    /// that later jobs can depend on it.
+    /// Maps `(table index, TaskLinks::number)` to `(task number, submit time)` for each job in a
+    /// task graph, so that later jobs can depend on it.
     linked_tasks: BTreeMap<(usize, usize), (TaskId, Span)>,
     /// For each category, the dependencies that make a task wait for all its generated tasks.
     generated_ranges: BTreeMap<&'a str, Vec<Dependency>>,
@@ -51,6 +51,7 @@ struct SubmitPlan<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Entry {
     at: Time,
+    /// The index of the `[[work]]` table.
     work: usize,
     /// The job's position in topological order, so that predecessors are submitted first.
     graph_order: usize,

@@ -24,7 +24,8 @@ pub fn check_limits(template: &Template, body: &TaskBody) -> Result<(), Exceeded
     check_weighed(template, body, template.weight() + body.weight())
 }
 
-/// Like [`check_limits`], for a caller that has already added up the weights of `template` and `body`.
+/// Like [`check_limits`], for a caller that already knows the task's `weight`: the estimated size
+/// of `template` and `body` in bytes.
 pub(super) fn check_weighed(
     template: &Template,
     body: &TaskBody,
@@ -81,9 +82,9 @@ pub(super) fn check_weighed(
         PREFERRED_MAX,
         advice,
     )?;
-    // `weight` estimates a size in bytes. The task grows later, because each dependency on another
-    // task's output is replaced by the file itself. Allow the file's name and 32 bytes for each,
-    // and keep a margin of 64 KiB below the limit.
+    // The task grows later, because each dependency on another task's output becomes an entry in
+    // the list of inputs. Allow the file's name plus 32 bytes per entry, and keep a margin of
+    // 64 KiB below the limit.
     let dependency_inputs = body.dependencies.iter().filter_map(Dependency::input_name);
     let growth: usize = dependency_inputs.map(|name| name.as_str().len() + 32).sum();
     let bytes = weight + growth;

@@ -4,7 +4,9 @@
 //! This covers uploaded files, and also files that are used *in place* (without a copy). A file is
 //! used in place if its path is absolute, or if the task runs in the user's directory.
 //!
-//! A *row* is the arguments of one task, and a *position* is the task's index, counted from 0.
+//! An `Ensemble` describes a run: one command, and a *row* of arguments for each task. A task's
+//! *position* is the index of its row, counted from 0.
+//!
 //! Throughout this file, a `position` or `row` of `None` selects the files that all tasks share.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -60,6 +62,7 @@ impl TaskVersions {
         let mut file_set = self.find(ensemble, position);
         self.add_fingerprints(ensemble, &mut file_set);
         if position.is_none() {
+            // Environment variables and shell functions that the command uses are inputs too.
             for (name, value) in ensemble.exported_values() {
                 let (path, fingerprint) = (name.clone(), short_digest(&value.as_encoded_bytes()));
                 file_set.inputs.insert(
@@ -75,8 +78,8 @@ impl TaskVersions {
         file_set
     }
 
-    /// Like `read` for several tasks, hashing files in parallel. Adds their digests to `digests`,
-    /// so that the upload need not hash them again.
+    /// Like `read` for several tasks, hashing files in parallel. Adds the files' digests to
+    /// `digests`, so that the upload need not hash them again.
     pub(crate) fn read_rows(
         &mut self,
         ensemble: &Ensemble,
@@ -240,7 +243,7 @@ impl TaskVersions {
     }
 
     /// Returns whether `word` is a directory that contains the working, temporary or home
-    /// directory.
+    /// directory. Such a directory is not treated as an input.
     fn encloses_work_dirs(&self, word: &str) -> bool {
         let path = local_path(word);
         let run_dirs = [

@@ -1,5 +1,6 @@
-//! Tests for files that are transferred in parts. A part is a range of 16 KiB groups, sent with the
-//! hash pairs (proofs) that verify it.
+//! Tests for files that are transferred in parts. A file is divided into *groups* of 16 KiB, which
+//! are the leaves of a hash tree. A part is a range of groups. It is sent with its proof: the pairs
+//! of sibling hashes that connect those groups to the tree's root.
 #![expect(
     clippy::single_range_in_vec_init,
     reason = "a list with one range of groups"
@@ -140,9 +141,9 @@ fn interrupted_transfer_resumes_with_the_missing_groups() {
     let bytes = pattern(100 * GROUP_BYTES as usize + 9);
     let tree = source.store_bytes(&bytes);
     let partial = Arc::new(target.store.open_partial(tree).unwrap());
-    let second = target.store.open_partial(tree);
+    let second_open = target.store.open_partial(tree);
     assert!(
-        matches!(second, Err(ContentError::Busy { .. })),
+        matches!(second_open, Err(ContentError::Busy { .. })),
         "a partial file cannot be opened twice"
     );
     for range in [10..20, 50..101] {

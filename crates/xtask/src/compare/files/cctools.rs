@@ -5,8 +5,7 @@
 //! Work Queue comes from Debian's package. Debian does not package TaskVine, so it is measured only
 //! if `vine_worker` is in `PATH`, next to a `makeflow` of the same release. The cctools sources
 //! build with gcc in a minute. Put that installation at the end of `PATH`, because its executables
-//! have the same names as Debian's. TaskVine has no foremen, but its workers transfer files to each
-//! other.
+//! have the same names as Debian's.
 //!
 //! As with Muster, start-up is not timed. All rules depend on a first rule that lasts long enough
 //! for every worker to connect, and the clock starts when that rule finishes.
@@ -32,7 +31,8 @@ pub enum Topology {
     Direct,
     /// Work Queue, with one foreman per site.
     Foremen,
-    /// TaskVine, with all workers connected to the manager.
+    /// TaskVine, with all workers connected to the manager. TaskVine has no foremen, but its
+    /// workers transfer files to each other.
     TaskVine,
 }
 
