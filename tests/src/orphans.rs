@@ -1,6 +1,8 @@
 //! Tests that no process outlives the command or worker that started it (guarantee W2). Each test
 //! ends the parent and searches `/proc` for survivors. It recognises its own processes by the
 //! fixture's mark, a unique string in their command line or environment.
+//!
+//! Most tasks here try to leave a survivor by starting a detached process (a daemon).
 
 use std::time::Duration;
 
@@ -15,7 +17,7 @@ use crate::wait::{SOON, sleep_for, until_true};
 #[test]
 fn no_process_survives_a_killed_run() {
     let fixture = Fixture::new();
-    let mut run = run_with_daemons(&fixture);
+    let mut run = run_with_detached(&fixture);
     run.child().kill().expect("the command is running");
     assert_no_process_is_left(&fixture);
 }
@@ -23,7 +25,7 @@ fn no_process_survives_a_killed_run() {
 #[test]
 fn an_interrupted_run_ends_with_130_and_leaves_no_process() {
     let fixture = Fixture::new();
-    let mut run = run_with_daemons(&fixture);
+    let mut run = run_with_detached(&fixture);
     signal(&mut run, Signal::INT);
     run.finish(SOON).ended_with(130);
     assert_no_process_is_left(&fixture);
@@ -82,7 +84,7 @@ fn detached_process_is_killed_when_its_task_ends() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let _worker = Daemon::worker(&fixture, "w1", &master.address(), 1);
-    let script = format!("{START_DAEMON}; sleep 0.3");
+    let script = format!("{START_DETACHED}; sleep 0.3");
     fixture
         .run(
             format!(
@@ -94,7 +96,7 @@ fn detached_process_is_killed_when_its_task_ends() {
         )
         .ended_with(0);
     until_true("the daemon is gone", CLEANUP_TIMEOUT, || {
-        count_daemons(&fixture) == 0
+        count_detached(&fixture) == 0
     });
 }
 
@@ -104,10 +106,10 @@ fn kill_workers(rounds: u32) {
         let fixture = Fixture::new();
         let mut master = Daemon::master(&fixture, "p");
         let mut worker = Daemon::worker(&fixture, "w1", &master.address(), 2);
-        let (script, mark) = (sh(&format!("{START_DAEMON}; sleep 1000")), fixture.mark());
+        let (script, mark) = (sh(&format!("{START_DETACHED}; sleep 1000")), fixture.mark());
         let line = format!("submit --project p --cores 1 --array 1-2 -- {script} mark {mark} {{}}");
         fixture.run(line, SOON).ended_with(0);
-        until_true("the daemons run", SOON, || count_daemons(&fixture) >= 2);
+        until_true("the daemons run", SOON, || count_detached(&fixture) >= 2);
         worker.kill();
         until_true(
             &format!("only the master lives in round {round}"),
@@ -122,10 +124,11 @@ fn kill_workers(rounds: u32) {
     }
 }
 
-/// Starts a run with two tasks, each of which starts a daemon, and waits for both.
-fn run_with_daemons(fixture: &Fixture) -> Running {
+/// Starts a run with two tasks, each of which starts a detached process. Waits until both detached
+/// processes run.
+fn run_with_detached(fixture: &Fixture) -> Running {
     let ledger = Ledger::new(fixture);
-    let script = format!("{START_DAEMON}; {}", ledger.script("sleep 1000"));
+    let script = format!("{START_DETACHED}; {}", ledger.script("sleep 1000"));
     let mark = fixture.mark();
     let run = Running::start(fixture.muster(format!(
         "run --workers 2 --array 1-2 -- {} mark {mark} {{}}",
@@ -133,12 +136,12 @@ fn run_with_daemons(fixture: &Fixture) -> Running {
     )));
     until_true("both tasks run", SOON, || ledger.starts().len() == 2);
     until_true("both tasks' daemons run", SOON, || {
-        count_daemons(fixture) == 2
+        count_detached(fixture) == 2
     });
     run
 }
 
-fn count_daemons(fixture: &Fixture) -> usize {
+fn count_detached(fixture: &Fixture) -> usize {
     let alive = proc::with_mark(&fixture.mark());
     alive
         .iter()
@@ -161,8 +164,8 @@ fn assert_no_process_is_left(fixture: &Fixture) {
 }
 
 /// A script that starts a daemon, detached from its task's session, directory and standard streams.
-/// The daemon's command line contains the script's first argument.
-const START_DAEMON: &str =
+/// The daemon's command line contains the script's first argument, which is the fixture's mark.
+const START_DETACHED: &str =
     "(cd / && setsid sh -c 'sleep 2000; :' \"$1\" </dev/null >/dev/null 2>&1 &)";
 /// How long a task's processes may outlive the task, according to guarantee W2.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);

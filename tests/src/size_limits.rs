@@ -1,5 +1,5 @@
-//! Tests that huge task arrays are submitted a few at a time (a *window*), and that workflows with
-//! unbounded nesting are rejected.
+//! Tests that huge task arrays are submitted gradually, so that only a limited *window* of tasks is
+//! unfinished at a time. Also tests that workflows with unbounded nesting are rejected.
 
 use crate::daemon::Daemon;
 use crate::fixture::{Fixture, sh};
@@ -18,6 +18,7 @@ fn a_huge_array_is_submitted_a_window_at_a_time() {
         "run -q -k --resume --joblog log --max-fails 0 --array 1-5,6-1000000000 -- {script} {}",
         "x".repeat(17_000)
     );
+    // Exit status 8 means that `--max-fails` was exceeded.
     let result = fixture.run(line, LONG).ended_with(8);
     assert!(
         result

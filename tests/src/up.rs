@@ -41,6 +41,8 @@ fn up_restarts_services_that_run_another_build() {
         host.fixture.muster("up lab"),
         host.fixture.path("other-muster"),
     );
+    // A copy of the executable counts as another build.
+    //
     // Copy with `cp`. If the test process wrote the copy, a child of another test thread could
     // inherit the open file. A file that is open for writing cannot be executed.
     assert!(
@@ -205,17 +207,17 @@ fn occupied_port_is_replaced_even_on_restart() {
     let _defaults = [9123, 9124].map(|port| UdpSocket::bind(("127.0.0.1", port)));
     host.run("up lab --pool local").ended_with(0);
     let port = || read(&host, "state/masters/lab/port").trim().parse::<u16>();
-    let first = port().expect("a port");
+    let old_port = port().expect("a port");
     kill_process(service_pids(&host)[1], Signal::KILL).expect("the master runs");
     until_true("the killed service has exited", SOON, || {
         service_pids(&host).len() == 1
     });
-    let address = ("127.0.0.1", first);
+    let address = ("127.0.0.1", old_port);
     let _taken = (UdpSocket::bind(address), TcpListener::bind(address));
 
     host.run("up lab").ended_with(0);
 
-    assert_ne!(port(), Ok(first));
+    assert_ne!(port(), Ok(old_port));
     host.run("run --on lab true").ended_with(0);
     host.run("down").ended_with(0);
 }
@@ -230,6 +232,7 @@ fn changed_options_replace_queued_jobs() {
         read(&host, "queue").contains("short")
     });
 
+    // Options that the batch system refuses leave the queued job alone.
     host.run("up lab --address 127.0.0.1 -- --partition nosuch")
         .ended_with(1);
     assert!(read(&host, "queue").contains("short"));
@@ -250,6 +253,7 @@ fn nothing_starts_if_the_batch_system_refuses_or_is_down() {
     let refused = host.run("up lab -- --partition nosuch").ended_with(1);
     fs::write(host.fixture.path("outage"), "").expect("a file");
     let during_outage = host.run("up lab").ended_with(3);
+    // Batch options for a local pool are a usage error.
     host.run("up lab --pool local -- --partition long")
         .ended_with(2);
 
@@ -353,6 +357,7 @@ fn a_second_project_uses_the_first_site_and_down_leaves_no_catalog() {
 #[test]
 fn net_check_fails_for_a_pool_whose_workers_do_not_start() {
     let host = host(&[]);
+    // The prolog `false` fails, so no worker starts.
     host.run("up lab --pool local --prolog false --min-workers 1")
         .ended_with(0);
 

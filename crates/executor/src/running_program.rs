@@ -125,8 +125,8 @@ impl RunningProgram {
         }
     }
 
-    /// Gives the task's remaining processes a grace period, if they need one. Call this after the
-    /// main program has exited.
+    /// Stops the task's remaining processes with a grace period, if they need one. Call this after
+    /// the main program has exited.
     ///
     /// They need a grace period after an external SIGTERM. A batch system signals all processes of
     /// a job, so the task's shell may die before the worker's stop request arrives.
@@ -230,7 +230,7 @@ impl RunningProgram {
     }
 
     /// Records a wait for events. A wait that lasts far longer than [`CHECK_INTERVAL`] means that
-    /// the supervisor was suspended together with its job.
+    /// the supervisor was suspended together with the worker's batch job.
     pub fn record_wait(&mut self, waited_from: Time) {
         let waited = self.clock.now().since(waited_from);
         if waited > Span::secs(2) && crate::job_membership::is_in_job() {
@@ -278,7 +278,7 @@ impl RunningProgram {
 /// The maximum interval between size checks of the output streams. A task that writes at memory
 /// speed, about 2 GB/s, can overshoot its limit by 1 GB.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// Signals that kill a process at an arbitrary point, even if it handles SIGTERM.
+/// Signals that kill a process at an arbitrary point, so that it cannot finish writing.
 const CRASH_SIGNALS: [i32; 8] = [
     libc::SIGKILL,
     libc::SIGSEGV,

@@ -119,6 +119,7 @@ impl Foreman {
             if paid.is_some() && self.config.has_task_log {
                 out.push(Output::Local(LocalRequest::Log(Box::new(SiteTask {
                     paid,
+                    // This flag keeps the entry from being counted as a task.
                     is_interrupted: true,
                     ..SiteTask::default()
                 }))));

@@ -1,8 +1,8 @@
 //! Sends tasks and their inputs to a master.
 //!
 //! Every front end first uploads files with `send_inputs`, and then submits tasks with its
-//! [`Client`](crate::Client). `submit_ensemble` does this for a CLI command, and `queue` for a
-//! library client.
+//! [`Client`](crate::Client). `submit_ensemble` does both for a CLI command, and `crate::queue`
+//! does both for a library client.
 
 pub(crate) mod input_groups;
 mod row_submitter;

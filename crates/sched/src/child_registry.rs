@@ -1,22 +1,19 @@
 //! Tracks the children (workers and foremen) of a master or foreman, and their links.
 //!
-//! A child keeps its [`ChildId`] while its links come and go:
+//! A child keeps its [`ChildId`] while its links come and go. When it disconnects, it keeps its
+//! leases for a grace period. When it reconnects, it sends an *inventory* of the tasks that it
+//! holds, and any lease that is not listed is lost. Until the inventory arrives, the child is
+//! *paused*: no task is placed on it.
 //!
 //! ```text
 //!             connect                          finish_inventory
 //! unknown ───────────────> connected, paused ───────────────────> connected
 //!    ^                         ^      │                               │
-//!    │ expire                  │      │ disconnect                    │ disconnect
+//!    │ expire          connect │      │ disconnect                    │ disconnect
 //!    └──────────────────── disconnected <─────────────────────────────┘
 //! ```
 //!
-//! A disconnected child keeps its leases for a grace period. When the child reconnects, it sends an
-//! inventory of the tasks that it holds, and any lease that is not listed is lost. No task is
-//! placed on the child until the inventory arrives. The [`Scheduler`] tracks the leases, and this
-//! registry tracks the links.
-//!
-//! A child's offer describes its workers. A template holds the settings that many tasks share, and
-//! is sent once per link.
+//! The leases themselves are tracked by the [`Scheduler`].
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -76,7 +73,7 @@ enum LinkState {
     },
     Connected {
         link: LinkId,
-        /// The templates that were sent over this link.
+        /// The templates (settings that many tasks share) that were already sent over this link.
         templates: BTreeSet<(MasterId, TemplateId)>,
         /// The template that was looked up last, cached because the next lookup is usually the
         /// same.
@@ -89,7 +86,7 @@ enum LinkState {
 struct InventoryProgress {
     /// The tasks that the child has listed, reported or been given on this link.
     confirmed_tasks: BTreeSet<TaskKey>,
-    /// Whether a first inventory has arrived. A restarted foreman may send another later.
+    /// Whether an incomplete inventory has arrived. A restarted foreman completes it later.
     has_arrived: bool,
 }
 
@@ -100,7 +97,7 @@ pub struct ExpiredChild {
     pub child: ChildId,
     /// The child's role, site and name.
     pub peer: Peer,
-    /// The tasks that are given up, whether or not they occupied a slot.
+    /// The tasks that the child held and has now lost, whether or not they occupied a slot.
     pub held: Vec<TaskKey>,
     /// Whether the child has no task left, and was removed from the registry.
     pub is_removed: bool,
@@ -213,7 +210,7 @@ impl ChildRegistry {
             .filter(|peer| peer.role == Role::Worker)
     }
 
-    /// Passes a child's offer to the scheduler.
+    /// Passes a child's offer, which describes its workers, to the scheduler.
     pub fn set_offer(&mut self, link: LinkId, offer: &Offer, sched: &mut Scheduler) {
         if let Some(child) = self.by_link.get(&link) {
             let Some(peer) = self.children.get(child).map(|entry| &entry.peer) else {
@@ -237,8 +234,8 @@ impl ChildRegistry {
                 entry.workers_with_features.clone_from(&offer.featured);
                 entry.is_stalled = offer.is_stalled;
                 entry.sites.clone_from(&offer.sites);
-                // Workers of earlier releases count as not hiding keys from tasks. `LEASES_AHEAD`
-                // serves only as a version check here, because those workers lack it.
+                // Workers of earlier releases count as not hiding keys from tasks. They are
+                // recognised by their lack of `LEASES_AHEAD`, an otherwise unrelated capability.
                 let is_legacy_worker = entry.peer.role == Role::Worker
                     && !offer.capabilities.contains(Capabilities::LEASES_AHEAD);
                 entry.protection = if is_legacy_worker {

@@ -12,7 +12,8 @@ use std::process::{Child, Command, Stdio};
 use muster_proto::counted::Counted;
 use muster_proto::text::shell::quote;
 
-/// The start of the name of each `job_resource`, as in `options-1`.
+/// The name prefix of the custom resources that tie a job to one factory's workers, as in
+/// `options-1`.
 pub const OPTIONS_RESOURCE: &str = "options-";
 
 /// The factories of a workflow. Dropping this value waits until the factories have cancelled their
@@ -35,7 +36,7 @@ pub struct BatchWorkers {
 #[derive(Debug)]
 struct Factory {
     process: Child,
-    /// A made-up resource, such as `options-1`, that only this factory's workers have. A job that
+    /// A custom resource, such as `options-1`, that only this factory's workers have. A job that
     /// needs this factory's batch options requests it, and so cannot run elsewhere. Each worker has
     /// one unit and each job requests one unit, so a worker runs one job at a time. Empty for the
     /// factory that uses only `common_options`.

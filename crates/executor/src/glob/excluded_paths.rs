@@ -76,6 +76,7 @@ mod tests {
             assert!(!excluded.covers(path), "{path}");
         }
         assert!(excluded.excludes_entry("data/1", "x.tmp") && excluded.excludes_entry("a", "b"));
+        // `./data` and `venv/` match the input directories themselves, so they are ignored.
         assert!(
             !excluded.excludes_entry("data/1", "deck") && !excluded.excludes_entry("venv", "bin")
         );

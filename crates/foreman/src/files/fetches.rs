@@ -33,7 +33,7 @@ impl Foreman {
                 &mut self.links,
                 self.journal.spool(),
             );
-            // No file could be stored for a while, so use the more costly ways to free space.
+            // If no file could be stored for a while, also free space by giving up work.
             if self.disk.check_stall_timeout(now) {
                 self.writes.fail_fetching(&mut self.cache, out);
                 retention::free_outputs_of_absent_masters(
@@ -87,10 +87,10 @@ impl Foreman {
             }
             FetchCompletion::Failed(tasks) => {
                 for key in tasks {
-                    // "File not found" fails the task, so accept that answer only from the task's
-                    // master, and only for a file that the master should have. It cannot have a
-                    // checkpoint that this site saved while disconnected. Anything else counts as a
-                    // failed transfer.
+                    // "File not found" fails the task, so treat that answer as a failed transfer
+                    // unless it is conclusive. It must come from the task's own master. It must
+                    // also not be about a checkpoint that this site saved while disconnected,
+                    // because the master cannot have that file.
                     let is_conclusive = inputs::is_authoritative(&links.parents, link, key)
                         && !self
                             .journal

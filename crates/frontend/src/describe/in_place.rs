@@ -1,8 +1,9 @@
 //! Prepares for `--in-place` tasks, which run in the user's directory instead of a sandbox.
 //!
 //! A worker on another host may see a different directory under the same path. To detect this, the
-//! worker first looks for a *marker*: a private directory on the same file system, outside the
-//! user's directory. Workers also record their running tasks in the marker.
+//! submitting command creates a *marker*: a private directory outside the user's directory, but on
+//! the same file system. A worker checks that it can see the marker before it runs a task. Workers
+//! also record their running tasks in the marker.
 
 use std::env;
 use std::fs::{self, DirBuilder};

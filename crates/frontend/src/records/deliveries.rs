@@ -28,7 +28,7 @@ pub struct ResultSource {
 }
 
 impl ResultSource {
-    /// Returns whether the result of `next` supersedes this result. Both tasks must have succeeded.
+    /// Returns whether this result is outdated by that of `next`. Both tasks must have succeeded.
     /// In addition, `next` must belong to a later run or be a retry of this task.
     pub fn is_outdated_by(self, next: ResultSource) -> bool {
         let is_repeated =
@@ -79,7 +79,7 @@ pub(crate) struct DeliveryFinder {
     searched_dirs: BTreeSet<String>,
     unread_runs: BTreeSet<u64>,
     /// The runs that are already loaded into `deliveries`.
-    read: BTreeSet<u64>,
+    loaded_runs: BTreeSet<u64>,
     deliveries: Deliveries,
 }
 
@@ -89,7 +89,7 @@ impl DeliveryFinder {
             index: RunIndex::open(state_dir),
             searched_dirs: BTreeSet::new(),
             unread_runs: BTreeSet::new(),
-            read: BTreeSet::new(),
+            loaded_runs: BTreeSet::new(),
             deliveries: Deliveries::default(),
         }
     }
@@ -102,7 +102,7 @@ impl DeliveryFinder {
                 .runs_writing_to(directory, &mut self.searched_dirs),
         );
         for run in self.unread_runs.split_off(&first_run) {
-            if self.read.insert(run)
+            if self.loaded_runs.insert(run)
                 && let Some(record) = self.index.record(run)?
             {
                 self.deliveries.add_record(record)?;

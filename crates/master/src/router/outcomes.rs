@@ -27,10 +27,9 @@ impl Master {
         // One frame may report two attempts at a task. Only the first outcome is accepted.
         let mut seen_tasks = BTreeSet::new();
         outcomes.retain(|outcome| seen_tasks.insert(outcome.task));
-        // Record the outputs that stay at sites first. When an outcome is recorded, the state
-        // remembers how to recompute those outputs of the task that it knows to be at a site. An
-        // output that was recorded after its outcome could therefore not be recomputed if the site
-        // lost it.
+        // First record which outputs stay at sites. A site may lose such an output, so recording an
+        // outcome also saves how to recompute it. That only works for outputs that are already
+        // known to be at a site.
         self.record_site_outputs(out);
         let state = self.journal.state();
         mark_mixed_inputs(state, &mut outcomes);
@@ -45,9 +44,9 @@ impl Master {
             for outcome in &outcomes {
                 self.end_task(now, outcome, out);
             }
-            // No user waits for two kinds of tasks: batch jobs, and tasks that were replaced
-            // because their idempotency key was submitted again. Mark these as delivered
-            // immediately.
+            // Mark an outcome as delivered at once if no user will collect it. That is the case if
+            // the task came from the `sbatch` emulation, or was replaced by a new task with the
+            // same idempotency key.
             let (state, keys) = (self.journal.state(), &mut self.users.keys);
             let is_unwanted =
                 |task: &TaskId| keys.take_replaced(*task) || state.batch_job(*task).is_some();
@@ -146,8 +145,9 @@ impl Master {
         }
     }
 
-    /// Cancels the tasks that were told to exit but lost their attempt or timed out. Then answers
-    /// the cancellation requests whose tasks all have outcomes.
+    /// Stops waiting for a task that was told to exit, and cancels it, if its attempt was lost or
+    /// the wait has timed out. Then answers the cancellation requests whose tasks all have
+    /// outcomes.
     pub(super) fn finish_stopping(&mut self, now: Time, out: &mut Vec<Effect>) {
         let stopped = self.attempts.leases.take_stopped(now, self.journal.state());
         self.cancel_tasks(now, &stopped, out);

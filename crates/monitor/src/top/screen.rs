@@ -320,7 +320,7 @@ fn header_lines(project: &LiveProject, width: usize) -> Vec<Line<'static>> {
             lost.join(", ")
         )))
     }));
-    // A single time step spans the whole load history.
+    // Get the length of the load history by asking for it as a single time step.
     let history_s = Steps::of(project, None, 1).map_or(0.0, |steps| steps.step_ms as f64 / 1e3);
     lines.push(Line::raw(format!(
         "running tasks, over {}:",
@@ -394,7 +394,8 @@ const HELP: [&str; 11] = [
     "Esc        back",
     "q, Ctrl-C  leave",
 ];
-/// Maximum number of warnings on the screen.
+/// Maximum number of warnings on the screen. The header exceeds it if necessary to show all of a
+/// project's `problems`.
 const WARNINGS_SHOWN: usize = 4;
 const REASONS_SHOWN: usize = 3;
 const BAR_WIDTH: usize = 16;

@@ -1,5 +1,5 @@
 //! Looks up a project in the catalog: its master's addresses, its id, and the primary record, which
-//! says which master is the primary and which is its standby.
+//! says which of the master's two processes is the primary and which is the standby.
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -1,5 +1,4 @@
-//! Quotes arguments for a shell, and extracts the shell command from a command line such as
-//! `sh -c COMMAND`.
+//! Quotes arguments for a shell, and finds the `sh -c LINE` at the end of a command.
 //!
 //! The quoting must stay stable, because its output is stored in job logs and in the keys of
 //! Makeflow tasks.
@@ -21,7 +20,7 @@ exec bash --norc -O xpg_echo -c "$1""#,
     "sh",
 ];
 
-/// Returns the position of `sh` in a command that ends with `sh -c LINE`.
+/// Returns the index at which a trailing `sh -c LINE` starts, that is, the index of `sh`.
 pub fn line_start(args: &[impl AsRef<[u8]>]) -> Option<usize> {
     let [.., shell, option, _] = args else {
         return None;

@@ -4,22 +4,18 @@
 //! For example, if one host lacks Python, every Python task fails there within milliseconds, and
 //! that host could fail the whole queue.
 //!
-//! Evidence is kept for each pair of a child (worker or foreman) and a class (tasks with equal
-//! requirements). A master treats a whole site as one host. A task "works" if it succeeds or at
-//! least runs for a long time. A host is "good" for a class if a task of that class has worked on
-//! the host.
+//! A task that fails immediately is therefore *moved* (retried elsewhere) if another host may do
+//! better. A host that keeps failing is briefly *excluded* from the task's class, that is, from all
+//! tasks with equal requirements. What happens to the moved task then shows who was at fault:
 //!
-//! ```text
-//!             a failure streak, and another host may do better          back-off over
-//! open ──────────────────────────────────────────────────────> excluded ─────────────> open
-//!   ^                                                             │
-//!   └─────────────────────────────────────────────────────────────┘
-//!     the class works there; a moved task fails at a good host, too; no host is left
-//! ```
+//! - If the task succeeds, the host's fault is *proven*, and the exclusion becomes long.
+//! - If the task also fails on a *good* host, an unproven exclusion is lifted. A host is good if a
+//!   task of the class has *worked* there: it succeeded, or at least ran for a long time.
 //!
-//! A task that fails immediately is moved, that is, retried elsewhere, if another host may do
-//! better. At first, the suspected host is excluded only briefly. If a moved task then succeeds,
-//! the fault is proven and the exclusion becomes long.
+//! An exclusion also ends when its time is up, or when a task of the class works on the host.
+//!
+//! Evidence is kept for each pair of a class and a child (worker or foreman). A master treats a
+//! foreman's whole site as one host.
 //!
 //! If the tasks fail on all hosts, no host is excluded and the failures are accepted. A broken
 //! command therefore fails as quickly as on a single host.
@@ -121,7 +117,7 @@ pub(super) struct HostFaults {
     /// `(deadline, class)` for each class that waits for a site in `pool_sites` to start its first
     /// worker. The class may no longer exist.
     site_waits: BTreeSet<(Time, u32)>,
-    /// Whether an exclusion has ended since the last call of `end_host_exclusions`.
+    /// Whether an exclusion or a site wait has ended since the last call of `end_host_exclusions`.
     has_lifted_exclusion: bool,
     /// The latest failures, oldest first. They outlive their classes, for `muster status`.
     reports: VecDeque<FailureReport>,
@@ -253,7 +249,7 @@ impl Scheduler {
         record.refusals = record.refusals.saturating_add(1);
     }
 
-    /// Notes whether the pools of a site would start workers for waiting tasks.
+    /// Notes whether a site has a worker pool, which starts workers for waiting tasks.
     pub fn set_has_pool(&mut self, child: ChildId, has_pool: bool) {
         if has_pool {
             self.host_faults.pool_sites.insert(child);
@@ -355,7 +351,7 @@ impl Scheduler {
         std::mem::take(&mut self.host_faults.has_lifted_exclusion)
     }
 
-    /// Returns the end of the first exclusion.
+    /// Returns when the next exclusion or site wait ends.
     pub(super) fn host_exclusion_deadline(&self) -> Option<Deadline> {
         let exclusion = self.host_faults.exclusions.first().map(|(at, ..)| *at);
         let wait = self.host_faults.site_waits.first().map(|(at, _)| *at);
@@ -382,8 +378,8 @@ impl Scheduler {
         match (symptom, is_immediate) {
             (Symptom::CannotStart, false) => Symptom::LacksProgramLate,
             (_, false) => Symptom::Works,
-            // Never move a batch job, because a batch system runs a job's script only once,
-            // whatever its exit code.
+            // Never move a task from the `sbatch` emulation, because Slurm runs a job's script only
+            // once, whatever its exit code.
             _ if run.template.batch_job.is_some() || run.ran.is_interrupted() => Symptom::Unrelated,
             (symptom, true) => symptom,
         }
@@ -434,7 +430,7 @@ impl Scheduler {
             MoveScope::None => false,
             MoveScope::Site if moves == MOVES_MAX - 1 => {
                 // Use the last move only for a good host. Passing `LacksProgramLate` makes
-                // `has_better_host` accept no other kind.
+                // `has_better_host` consider only good hosts.
                 self.has_better_host(now, pair, Symptom::LacksProgramLate)
             }
             MoveScope::Site | MoveScope::Project => moves < MOVES_MAX || must_move,
@@ -455,9 +451,9 @@ impl Scheduler {
         true
     }
 
-    /// A foreman saves a task's last move for the master (see `MoveScope::Site`). If the master has
-    /// no better host either, it uses that move to send the task back, so that the site can try a
-    /// third host. Returns whether it does so.
+    /// Sends a task back to the site where it failed, so that the site can try one more host.
+    /// Returns whether it does so. This uses the last move, which the foreman left for the master
+    /// (see `MoveScope::Site`) but for which the master has found no better host.
     fn give_last_move_to_site(
         &mut self,
         key: TaskKey,
@@ -758,8 +754,8 @@ const ALWAYS_IMMEDIATE_BELOW: Span = Span::secs(2);
 /// The number of consecutive failures to start before a host is excluded. A single failure may be a
 /// misspelt program name.
 const FAILED_STARTS_MIN: u32 = 3;
-/// The number of other consecutive failures before a host is excluded. This is higher because the
-/// task is more often at fault.
+/// Like `FAILED_STARTS_MIN`, for all other failures. It is higher because such failures are more
+/// often the task's fault.
 const FAILURES_MIN: u32 = 5;
 /// The number of refusals after which moved tasks stop waiting for a child, although the child is
 /// still tried after each new offer.

@@ -1,9 +1,11 @@
-//! The ladder: an index of classes by size. A class is a queue of tasks with equal requirements.
+//! The ladder: an index that finds the classes that fit some free resources.
 //!
-//! Classes that differ only in their size, and whose sizes round to the same value, form a **step**
-//! (see `muster_proto::sizes`). For example, 100 000 tasks with different memory requests form 100
-//! 000 classes, but only a few steps. Given some free resources, the index finds the first class of
-//! a step that fits, without visiting the classes that are too large.
+//! A class is a queue of tasks with equal requirements. 100,000 tasks with different memory
+//! requests form 100,000 classes, which are too many to scan for each placement.
+//!
+//! The ladder therefore groups classes into a few **steps**. The classes of a step differ only in
+//! their size, and their sizes round to the same value (see `muster_proto::sizes`). A step is
+//! divided into blocks, so that a search can skip a whole block of classes that are too large.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{self, Excluded, Included, Unbounded};

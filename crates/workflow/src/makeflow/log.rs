@@ -5,23 +5,28 @@
 //! <µs since 1970> <rule> <state> <job> <waiting> <running> <complete> <failed> <aborted> <all>
 //! ```
 //!
-//! Muster adds lines that begin with `#`, which the original Makeflow ignores. Numbers in these
-//! lines are hexadecimal, except times, rule numbers and task IDs. A `name` is a [`name_hash`]. A
-//! `fingerprint` is a hash of a rule's command and file names, and identifies the rule even if
-//! rules are reordered. An `incarnation` identifies the master instance that issued a task ID.
-//! `decimals` is the format of floating-point numbers. Each `coarse` field is the preceding hash,
-//! computed with file times in whole seconds.
+//! Muster adds the following lines, which the original Makeflow ignores. Their numbers are
+//! hexadecimal, except times, rule numbers and task IDs. A file's `name` is its [`name_hash`]. A
+//! rule's `fingerprint` is a hash of its command and file names, which identifies the rule even if
+//! rules are reordered.
 //!
-//! | line | meaning |
-//! |---|---|
-//! | `# MUSTER <decimals>` | a run begins; what the original has logged before is taken over or void |
-//! | `# BEGIN <name>...` | a rule begins to make these outputs; earlier successes with them, and of their readers, are void |
-//! | `# OWN <name> <levels> only\|except\|file <name>...` | what the rule of an output has made; see [`Owned`] |
-//! | `# DONE <rule> <fingerprint>` | what the rule was when it succeeded |
-//! | `# STAMP <fingerprint> <inputs> <coarse> <outputs> <coarse> <directories> <coarse> <time>` | follows `# DONE`; see [`RuleStamp`] |
-//! | `# TASK <fingerprint> <task> <incarnation> <key>` | which task a rule is at a running master; the key is a digest of all that the task was made from |
-//! | `# SITE <fingerprint> <task> <incarnation> <checksum>` | follows `# STAMP`; this task has left outputs with this checksum at its site |
-//! | `# FORGET TASKS` | voids the `# TASK` lines before it |
+//! - `# MUSTER <decimals>`: a run begins. Earlier entries of the original Makeflow have been
+//!   converted to Muster's lines or no longer count. `decimals` is the format of floating-point
+//!   numbers.
+//! - `# BEGIN <name>...`: a rule starts to create these outputs. Earlier successes of the rules
+//!   that write or read these files no longer count.
+//! - `# OWN <name> <levels> only|except|file <name>...`: the files that a rule created at an
+//!   output's path, and how many levels of parent directories it created. See [`Owned`].
+//! - `# DONE <rule> <fingerprint>`: the rule has succeeded, and had this fingerprint.
+//! - `# STAMP <fingerprint> <inputs> <coarse> <outputs> <coarse> <directories> <coarse> <time>`:
+//!   follows `# DONE`, with hashes of the rule's files. Each `coarse` field is the preceding hash,
+//!   computed with file times in whole seconds. See [`RuleStamp`].
+//! - `# TASK <fingerprint> <task> <incarnation> <key>`: the rule was submitted as this task to a
+//!   separate master. `incarnation` identifies the master instance that issued the task ID, and
+//!   `key` is a digest of the task's command, variables and source files.
+//! - `# SITE <fingerprint> <task> <incarnation> <checksum>`: follows `# STAMP`. The task's outputs
+//!   have this checksum, and stayed at its site instead of being downloaded.
+//! - `# FORGET TASKS`: cancels all earlier `# TASK` lines.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,8 +53,8 @@ pub struct Logged {
     pub start_lines: BTreeMap<u64, u64>,
     /// The files that each rule created, by output.
     pub owned: BTreeMap<u64, Owned>,
-    /// The entries that the original Makeflow or an earlier Muster release wrote after the last `#
-    /// MUSTER` line.
+    /// The entries that the original Makeflow or an earlier Muster release wrote after the last
+    /// `# MUSTER` line.
     pub inherited: Inherited,
     /// The job or process ID of each rule that was still running when the log ended.
     pub running: BTreeMap<u32, u64>,
@@ -124,7 +129,7 @@ pub struct Owned {
     /// The `name_hash` of each listed path.
     ///
     /// There is one special case. If the output file existed before the rule ran, it is listed as
-    /// an exception, but by a hash of its size and time. While the file is unchanged, the hash
+    /// not owned, by a hash of its size and time. While the file is unchanged, the hash
     /// matches and the file is not the rule's. Once the rule overwrites the file, the hash no
     /// longer matches, so the file counts as created by the rule.
     pub names: BTreeSet<u64>,
@@ -276,8 +281,8 @@ impl RuleTask {
 pub struct RuleAtSite {
     /// The task, with the checksum of its outputs as `key`.
     pub task: RuleTask,
-    /// Whether a workflow run has completed after this entry. From then on, the master does not
-    /// recompute the outputs.
+    /// Whether a run has checked the outputs, which it does before it logs `# COMPLETED`. From then
+    /// on, the master does not recompute the outputs.
     pub is_checked: bool,
 }
 
@@ -434,6 +439,7 @@ impl Reader {
         if state == "1" {
             logged.running.insert(rule, job.parse().ok()?);
         } else if state == "2" {
+            // The success counts as inherited until a `# DONE` line moves it to `done`.
             logged.inherited.complete.insert(
                 rule,
                 Success {

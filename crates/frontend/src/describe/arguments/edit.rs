@@ -1,5 +1,5 @@
-//! Edits an argument as GNU parallel's placeholders do. There are two notations: Perl, as in `{=
-//! s/.txt/.csv/ =}`, and the Bash-like forms that `--plus` enables, as in `{%.txt}`.
+//! Edits an argument as GNU parallel's placeholders do. There are two notations: Perl, as in
+//! `{= s/.txt/.csv/ =}`, and the Bash-like forms that `--plus` enables, as in `{%.txt}`.
 //!
 //! Perl matches bytes rather than characters, so each byte of a pattern or argument is converted to
 //! one `char` before matching.
@@ -70,7 +70,8 @@ impl Edit {
         Some(edit)
     }
 
-    /// Parses a `--plus` placeholder without its braces and position, such as `%.txt`.
+    /// Parses a `--plus` placeholder without its braces and argument number, for example the
+    /// `%.txt` of `{2%.txt}`.
     pub(super) fn parse_plus(text: &str) -> Option<Edit> {
         let text = bytes_as_chars(text);
         let step = match text.strip_prefix(':') {

@@ -4,7 +4,8 @@ use super::layout::Layout;
 use super::records::Record;
 use super::{Cells, TableAmbiguity};
 
-/// The kind of a cell value, ordered from most to least likely to be a column name.
+/// The kind of a cell value. From `Word` to `Number`, the kinds look less and less like a column
+/// name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum ValueKind {
     /// An empty cell, or a marker such as `NA`.
@@ -37,7 +38,7 @@ impl ValueKind {
     }
 }
 
-/// Returns the kind of a column: the minimum `ValueKind` of its values, ignoring missing values.
+/// Returns the kind of a column: the most name-like kind of its values, ignoring missing values.
 /// For example, a column with both words and numbers has the kind `Word`.
 pub(super) fn column_kind(rows: &[Record], column: usize) -> ValueKind {
     let kinds = rows.iter().map(|row| ValueKind::of(row.text(column)));
@@ -75,9 +76,12 @@ fn with_decimal_point(text: &str) -> Option<String> {
     parse_number(&plain).map(|_| plain.replace(',', "."))
 }
 
-/// Replaces decimal commas with points, if the user asked for it or the table's separator is `;`.
-/// With a tab or `|` as the separator, the commas might not be decimal marks, so also returns a
-/// warning. Other tables are left alone.
+/// Replaces decimal commas with points. Unless the user asked for this with `--decimal-comma`, the
+/// table's separator decides:
+///
+/// - With `;`, the commas are converted.
+/// - With a tab or `|`, they are converted with a warning, because they might not be decimal marks.
+/// - With any other separator, the table is left alone.
 ///
 /// # Errors
 /// Fails if a comma or point in a number could be a thousands separator.
@@ -162,9 +166,10 @@ pub(super) fn find_row_without_data(layout: &Layout) -> Option<TableAmbiguity> {
     }
     let (first, rows_below) = layout.rows.split_first()?;
     let numeric = numeric_columns(rows_below);
-    // The first row has units if each of its cells could belong to such a row. `-`, `[kg]` and
-    // `(kg)` always can. Above numbers, so can plain text such as `kg`, provided that the table
-    // also has a text column. Above text, so can an empty cell or a label such as `Units`.
+    // The first row is a row of units if each of its cells is one of these:
+    // - `-`, or bracketed text such as `[kg]` or `(kg)`;
+    // - in a numeric column, plain text such as `kg`, provided that not all columns are numeric;
+    // - in any other column, an empty cell or a label such as `Units`.
     let fits_unit_row = |column: usize| {
         let text = first.text(column);
         let is_dash_or_bracketed = text == "-" || text.starts_with(['[', '(']);
