@@ -4,11 +4,11 @@
 //! cancellations, and the expiry timers of idempotency keys and failed tasks. It records events and
 //! asks `attempts` to queue or stop tasks, but does not decide where they run.
 //!
-//! `ownership` limits a request to the person's own tasks. `accept_submit` checks new tasks, and
-//! records them with their `keys` and their row in the `submit_table`. When a task has its outcome,
-//! `delivery` sends it to a watcher. Until a watcher asks, `packed_streams` keeps the task's stdout
-//! and stderr on disk. `retry` gives a failed task a new number, with the files that `amend` has
-//! corrected.
+//! - `ownership` limits a request to the requester's own tasks.
+//! - `accept_submit` checks and records new tasks, with the help of `keys` and `submit_table`.
+//! - `delivery` sends each task's outcome to a watcher. Until a watcher asks for the outcome,
+//!   `packed_streams` keeps the task's stdout and stderr on disk.
+//! - `amend` replaces a failed task's input files, and `retry` queues the task under a new number.
 
 pub(crate) mod accept_submit;
 pub(crate) mod amend;

@@ -132,7 +132,7 @@ impl Value {
 pub struct Project {
     /// The addresses at which the master can be dialled.
     pub addresses: Vec<String>,
-    /// The number of times that the master has started on its journal; an older process has a smaller epoch.
+    /// Increases each time that the master starts, so an older process has a smaller epoch.
     pub epoch: Epoch,
     /// Unfinished tasks that are not running.
     pub waiting: u64,
@@ -251,7 +251,7 @@ pub enum Precondition {
 /// A command that changes the directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CatalogCommand {
-    /// Opens a session; the only command without a [`CommandId`], because repeating it does no harm.
+    /// Opens a session. This command needs no [`CommandId`], because repeating it does no harm.
     #[serde(rename = "Open")]
     OpenSession,
     /// Registers a name under a lease, or updates the requester's own registration.
@@ -268,8 +268,8 @@ pub enum CatalogCommand {
         /// The new value, if it changed.
         value: Option<Value>,
     },
-    /// Removes the requester's own item. Users may remove any item except members, claims and
-    /// primary records.
+    /// Removes the requester's own item. A requester with the role `User` may also remove other
+    /// owners' items, except members, claims and primary records.
     Remove { key: Key },
     /// Creates an invitation.
     Invite {
@@ -561,10 +561,11 @@ pub enum RequestError {
     },
     /// No majority was reached before the deadline; nothing was changed.
     NoQuorum,
-    /// Whether the command is or will be applied is unknown; it can be repeated with the same [`CommandId`].
+    /// The command may have been applied, or may still be. It is safe to repeat it with the same
+    /// [`CommandId`].
     #[serde(rename = "Unknown")]
     OutcomeUnknown,
-    /// Too many requests or a membership change are pending; nothing was changed.
+    /// Too many requests are pending, or a membership change is in progress; nothing was changed.
     Busy,
     /// The changes after the requested revision are no longer kept. List again, and watch from the
     /// revision of the list.

@@ -41,9 +41,11 @@ struct Description<'py> {
     command: Vec<PathBuf>,
     // Whether `command` is a shell command.
     is_line: bool,
-    // With the parameter name `t` and the format `t:.2f`, a row could be `["0.5", "0.50"]`.
+    // The names of the parameters, such as `t`.
     names: Vec<String>,
+    // Formatted placeholders, such as `t:.2f`.
     formats: Vec<String>,
+    // Each row has a value per name, followed by a value per format, such as `["0.5", "0.50"]`.
     rows: Vec<Vec<String>>,
     settings: Vec<Setting<'py>>,
     has_generated_dir: bool,

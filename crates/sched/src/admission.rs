@@ -41,8 +41,8 @@ impl<K: Copy + Ord> Admission<K> {
         self.bytes_max = needed_bytes;
     }
 
-    /// Raises the limit after a file of size `file_bytes` was stored. `needed_bytes` is the total that
-    /// admitted tasks currently need.
+    /// Raises the limit after a file of size `file_bytes` was stored. `needed_bytes` is the total
+    /// that admitted tasks currently need.
     pub fn raise_limit(&mut self, needed_bytes: u64, file_bytes: u64) {
         if self.is_limited() {
             self.bytes_max = self.bytes_max.max(needed_bytes).saturating_add(file_bytes);
@@ -69,8 +69,8 @@ impl<K: Copy + Ord> Admission<K> {
         self.parked.contains(&task)
     }
 
-    /// Returns whether a task that must fetch `missing_bytes` fits in addition to the `needed_bytes` that
-    /// admitted tasks use.
+    /// Returns whether a task that must fetch `missing_bytes` fits in addition to the
+    /// `needed_bytes` that admitted tasks need.
     pub fn has_space(&self, needed_bytes: u64, missing_bytes: u64) -> bool {
         // If no other task needs a file, waiting would free no space. So admit this task even
         // beyond the limit, to find out whether it fits.

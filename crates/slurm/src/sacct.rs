@@ -165,6 +165,7 @@ impl Row {
         let steps = files.steps().map(|(number, step)| {
             let status = step.end.map(|(_, status)| ExitStatus::from_raw(status));
             let (state, exit) = match status.map(|status| (status.code(), status.signal())) {
+                // The step has no recorded end. It is running unless its job has ended.
                 None if self.entry.is_open() => (State::RUNNING, (0, 0)),
                 None => (State::CANCELLED, (0, libc::SIGKILL)),
                 Some((Some(0), _)) => (State::COMPLETED, (0, 0)),
@@ -218,7 +219,8 @@ impl Row {
         }
     }
 
-    /// Formats the CPU time, as `MM:SS.mmm` below an hour. `srun` steps are not measured.
+    /// Formats the CPU time, as `MM:SS.mmm` if it is less than an hour. `srun` steps show zero,
+    /// because they are not measured separately.
     fn cpu_time(&self) -> String {
         let is_measured = self.step.as_deref().is_none_or(|step| step == BATCH_STEP);
         match if is_measured {

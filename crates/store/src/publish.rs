@@ -1,5 +1,5 @@
-//! Writes files atomically and durably, so that the only copy of a file is safe before it is
-//! acknowledged (guarantee X10).
+//! Writes files atomically and durably, so that a file with no other copy is on disk before Muster
+//! acknowledges it (guarantee X10 in `docs/reference/guarantees.md`).
 //!
 //! A successful `write` does not mean that the data is on disk. A power cut drops the page cache,
 //! and NFS reports an exceeded quota only to `fsync` and `close`. A file is therefore written under

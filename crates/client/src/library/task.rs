@@ -141,7 +141,7 @@ impl Task {
         self.with_option("software", text(path.as_ref()))
     }
 
-    /// Adds the file `name`, which `submit` downloads once with curl.
+    /// Adds the contents of `url` as the input file `name`. `submit` downloads it once with curl.
     pub fn url(self, url: &str, name: impl AsRef<Path>) -> Task {
         self.with_option("url", named_value(name.as_ref(), url))
     }
@@ -250,8 +250,8 @@ impl Task {
         self.with_option("gpus", number(gpus))
     }
 
-    /// Requests an amount of a worker's or project's counted resource, for example a licence. A
-    /// local queue ignores this requirement.
+    /// Requests units of a custom resource, such as licences, that a worker or the project
+    /// provides. A local queue ignores this requirement.
     pub fn resource(self, name: &str, amount: u32) -> Task {
         self.with_option("resource", named_value(name, amount.to_string()))
     }
@@ -336,7 +336,7 @@ impl Task {
     /// task's outcome and nothing runs again. The new task does run in these cases:
     ///
     /// - The earlier task failed, or had a different command or input contents.
-    /// - The earlier task is still open and has different options.
+    /// - The earlier task is unfinished and has different options.
     /// - A dependency of the new task runs again.
     ///
     /// The master forgets the key when you close or drop the queue, provided that you have received
@@ -345,8 +345,8 @@ impl Task {
         self.with_option("key", text(key))
     }
 
-    /// Aborts an attempt that runs longer than this multiple of its category's mean, and retries on
-    /// another worker.
+    /// Aborts an attempt that runs longer than this multiple of its category's mean run time, and
+    /// retries the task on another worker.
     pub fn fast_abort(self, multiple: f64) -> Task {
         self.with_option("fast_abort", number(multiple))
     }

@@ -59,8 +59,8 @@ pub fn unreachable_reserves(
 ) -> impl Iterator<Item = &muster_proto::wire::ReserveStatus> {
     status.reserves.iter().filter(|reserve| {
         let is_unresponsive = status.notes.iter().filter_map(|note| note.typed()).any(|note| {
-matches!(&note.kind, NoteKind::NoAnswer { foreman } if foreman.site == reserve.site)
-});
+            matches!(&note.kind, NoteKind::NoAnswer { foreman } if foreman.site == reserve.site)
+        });
         // In these three states, the master gives the site no reserve.
         let may_have_reserve = !matches!(
             reserve.state,
@@ -99,8 +99,8 @@ pub fn withdraw_from_sites(master: &Daemon) -> Result<(), CommandError> {
     if let Ok(Ok(Some(status))) = result {
         warn_of_unreachable_sites(&status, &tasks);
     } else if let Some(stopped) = StoppedMaster::read(&master.state_dir) {
+        // The master did not answer, so warn about the sites that it recorded when it stopped.
         stopped
-            // The master did not answer, so warn about the sites that it recorded when it stopped.
             .sites_with_reserve
             .iter()
             .for_each(|site| warn_of_site(site, &tasks));

@@ -124,7 +124,7 @@ pub fn lacks_secrets(pid: u32) -> bool {
     })
 }
 
-/// Returns the variables that change with each login.
+/// Returns the saved variables that change with each login; see `PER_LOGIN_VARIABLES`.
 pub fn per_login_variables(variables: &Variables) -> Variables {
     let mut variables = variables.clone();
     variables.retain(|name, _| PER_LOGIN_VARIABLES.contains(&name.as_str()));
@@ -153,8 +153,9 @@ const SESSION_NAMES: &str = "_ PWD OLDPWD SHLVL TERM COLORTERM COLUMNS LINES DIS
     WINDOW WINDOWID STY TERMCAP GPG_TTY MOTD_SHOWN SSH_CLIENT SSH_CONNECTION SSH_TTY SSH_AGENT_PID \
     SSH_USER_AUTH XDG_RUNTIME_DIR DBUS_SESSION_BUS_ADDRESS INVOCATION_ID JOURNAL_STREAM";
 const SESSION_PREFIXES: &str = "XDG_SESSION_ TMUX TERM_ VSCODE_ GNOME_TERMINAL_ KONSOLE_ STARSHIP_";
-/// Variables that change with each login. They are saved because pools and tunnels need them, but a
-/// changed value does not restart the service.
+/// The locations of the SSH agent and the Kerberos tickets, which change with each login. Unlike
+/// session variables they are saved, because pools and tunnels need them. A changed value does not
+/// restart the service.
 const PER_LOGIN_VARIABLES: [&str; 2] = ["SSH_AUTH_SOCK", "KRB5CCNAME"];
 const LIMITS: [(&str, Resource); 10] = [
     ("as", Resource::As),

@@ -1,7 +1,8 @@
 //! Finds the directory from which a task was submitted, and chooses the directory for its outputs.
 //!
-//! A destination is trusted only if this computer recorded or signed it. All other results stay
-//! below the current directory.
+//! The master returns these paths with a task's outcome, but it is not trusted to choose where the
+//! user's files are written. A path is therefore trusted only if this computer recorded it locally,
+//! or signed it at submission. Without such a path, outputs stay below the current directory.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -32,7 +33,9 @@ pub(super) struct Origins {
     output_dir_override: Option<PathBuf>,
     current_dir: String,
     signer: Option<Signer>,
+    /// Whether the user was told that tasks were submitted from another directory.
     has_noted_origin: bool,
+    /// Whether the user was told that an `--output-dir` belongs to another computer.
     has_noted_foreign_dir: bool,
 }
 
@@ -42,7 +45,7 @@ pub(super) struct Route {
     pub origin: TaskOrigin,
     /// The task's recorded run, and its number in that run.
     pub place: Option<(RunPart, u64)>,
-    /// The renamed outputs of a `muster.map`, which do not go to `dir`.
+    /// Outputs to which a Python `muster.map` call gave their own paths. They do not go to `dir`.
     renamed: Vec<OutputDestination>,
 }
 
@@ -148,7 +151,7 @@ impl Origins {
                 renamed,
             });
         }
-        let directory = recorded_task
+        let submit_dir = recorded_task
             .map(|recorded_task| recorded_task.run.start.directory.clone())
             .or_else(|| self.signed_directory(outcome));
         origin.submitted = records
@@ -160,10 +163,10 @@ impl Origins {
             .clone()
             .or_else(|| self.submitted_output_dir(outcome))
             .or_else(|| records.submitted.output_dir(client, task));
-        let dir = dir.or_else(|| self.submit_dir_as_destination(outcome, directory.as_deref()?));
+        let dir = dir.or_else(|| self.submit_dir_as_destination(outcome, submit_dir.as_deref()?));
         origin.provenance = match records.submitted.description(client, task) {
             _ if dir.is_none()
-                && directory.is_some_and(|directory| directory != self.current_dir) =>
+                && submit_dir.is_some_and(|directory| directory != self.current_dir) =>
             {
                 Provenance::OtherDirectory
             }

@@ -1,9 +1,11 @@
-//! Resubmits tasks under new numbers, and adds them to the runs of the original tasks.
+//! Retries tasks. Each retry gets a new task number, and is recorded in the original task's run (an
+//! entry of `muster runs`). There are two ways to retry a task:
 //!
-//! The master repeats a failed task from its stored description. On the host that submitted the
-//! task, the input files are first read again and the task is *amended* with them, so that
-//! corrections take effect. If the master no longer has the task, this host rebuilds it from its
-//! row of arguments in the original submit.
+//! - Normally the master repeats the task from its stored description. If this host submitted the
+//!   task, it first *amends* the task: it uploads the input files again, so that the user's
+//!   corrections take effect.
+//! - If the master cannot repeat the task, for example because it no longer has it, this host
+//!   *resubmits* the task, using the arguments of the original submit.
 //!
 //! A task's *predecessors* are the tasks that it depends on, and its *successors* depend on it.
 
@@ -104,23 +106,24 @@ impl Retry<'_> {
         let (storage_retried, rest): (Vec<_>, Vec<_>) = tasks
             .values()
             .partition(|record| storage_retries.contains_key(&record.task));
-        let (at_master, mut to_rebuild): (Vec<&TaskRecord>, Vec<_>) =
+        let (at_master, mut to_resubmit): (Vec<&TaskRecord>, Vec<_>) =
             rest.into_iter().partition(master_can_retry);
         let amended = self.read_again(&at_master, None);
         let mut retried = self.retry_at_master(&storage_retried, &storage_retries, &amended)?;
-        // Predecessors have lower numbers and must be retried first, so begin with the rebuilt
-        // tasks if they include the lowest number.
-        if to_rebuild.first().map(|record| record.task) == tasks.keys().next().copied() {
-            retried.extend(self.submit_again(&std::mem::take(&mut to_rebuild), &amended)?);
+        // Predecessors have lower numbers and must be retried first, so begin with `to_resubmit`
+        // if it includes the lowest number.
+        if to_resubmit.first().map(|record| record.task) == tasks.keys().next().copied() {
+            retried.extend(self.submit_again(&std::mem::take(&mut to_resubmit), &amended)?);
         }
         retried.extend(self.retry_at_master(&at_master, &NewNumbers::new(), &amended)?);
-        to_rebuild.extend(
+        // Also resubmit the tasks that the master did not retry after all.
+        to_resubmit.extend(
             at_master
                 .into_iter()
                 .filter(|record| !retried.contains_key(&record.task)),
         );
-        to_rebuild.sort_by_key(|record| record.task);
-        retried.extend(self.submit_again(&to_rebuild, &amended)?);
+        to_resubmit.sort_by_key(|record| record.task);
+        retried.extend(self.submit_again(&to_resubmit, &amended)?);
         Ok(retried)
     }
 
@@ -157,13 +160,14 @@ impl Retry<'_> {
 
     /// Reads and uploads the input files again, for those `tasks` that this host submitted.
     ///
-    /// If `to_resubmit` is `None`, only the files are uploaded. Otherwise `tasks` are also submitted as
-    /// new tasks, and `to_resubmit` holds the old numbers of all tasks that are being resubmitted.
+    /// If `to_resubmit` is `None`, only the files are uploaded. Otherwise `tasks` are also
+    /// resubmitted, and `to_resubmit` holds their old numbers.
     ///
     /// The result maps each task that was sent to its new number, or to itself if only its files
     /// were uploaded.
     fn read_again(&self, tasks: &[&TaskRecord], to_resubmit: Option<&TaskSet>) -> NewNumbers {
-        // A new master reuses task numbers, so the last matching submit wins.
+        // Group the tasks by their submit, and by whether `self.changes` applies to them. Use the
+        // last matching submit, because an earlier master may have used the same task numbers.
         let group_of = |record: &TaskRecord| {
             let submit = self
                 .submits

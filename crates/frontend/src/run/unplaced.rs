@@ -62,6 +62,7 @@ impl UnplacedResults {
             self.tasks.insert(result.task);
             self.first.get_or_insert(result);
         }
+        // For each task with local copies, also record the run result that describes those outputs.
         for outcome in outcomes {
             if let (
                 Some(Some(kept)),

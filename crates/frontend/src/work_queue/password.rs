@@ -1,4 +1,7 @@
-//! Derives a federation's keys from a Work Queue password.
+//! Derives a certificate authority from a Work Queue password.
+//!
+//! Work Queue programs authenticate with a shared password, whereas Muster uses certificates. Hosts
+//! that know the same password derive the same authority, and therefore trust each other.
 
 use std::path::PathBuf;
 
@@ -20,8 +23,7 @@ impl Diagnostic for InvalidPassword {
     }
 }
 
-/// Returns the directory of the certificate authority derived from a password. Anyone who knows the
-/// password can derive the same authority.
+/// Returns the directory of the certificate authority derived from a password.
 ///
 /// The password is not stored. Anyone who sees a certificate can test passwords against it, at the
 /// cost of one scrypt computation per guess.

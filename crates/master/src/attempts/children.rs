@@ -1,9 +1,10 @@
 //! Handles children (workers and foremen) that disconnect and reconnect. A reconnecting child sends
-//! an *inventory* of the attempts that it holds. The master keeps each attempt, *refuses* (cancels)
-//! it, or *adopts* it by making it the task's current lease.
+//! an *inventory* of the attempts that it holds. If an attempt is still leased to that child, the
+//! master normally confirms the lease. Otherwise the master either *refuses* (cancels) the attempt,
+//! or *adopts* it by making it the task's current lease.
 //!
-//! A task is *leased ahead* if a child holds it while its predecessors are unfinished. A *lessee*
-//! is a child that may hold leases, according to the journal.
+//! A task is *leased ahead* if a child holds it while its predecessors (the tasks that it depends
+//! on) are unfinished.
 
 use muster_proto::wire::HeldAttempt;
 use muster_proto::{AttemptId, LinkId, Peer, Span, TaskKey, Time};
@@ -19,7 +20,7 @@ use crate::views::history::TaskEvent;
 use crate::{DurableState, Effect, MasterEvent, OpenTask};
 
 impl Attempts {
-    /// Keeps, adopts or cancels an attempt from the inventory of the child at `link`.
+    /// Confirms, adopts or refuses an attempt from the inventory of the child at `link`.
     pub fn reconcile_attempt(
         &mut self,
         now: Time,
@@ -38,20 +39,20 @@ impl Attempts {
             // readopted it from a worker.
             return leases.refuse(state, link, attempt);
         }
-        // Reject an attempt that used outputs of its predecessors that the master does not accept.
-        // `held.basis` identifies the runs that produced these outputs.
+        // A predecessor may have run more than once. `reported.basis` is a checksum of the results
+        // that this attempt used, and it must match the results that the master has accepted.
         if !state.accepts_basis(task, attempt.attempt_no, reported.basis) {
             if is_current {
                 return self.discard_attempt(now, journal, attempt, out);
             }
             return leases.refuse(state, link, attempt);
         }
-        let may_exist = leases.tasks.is_plausible(state, attempt);
+        let is_plausible = leases.tasks.is_plausible(state, attempt);
         // A task that still waits for predecessors can only be leased ahead.
         if state.is_dependent(task) {
             if is_current {
                 leases.children.mark_held(child, attempt.key);
-            } else if !may_exist || !self.adopt_ahead(now, journal, child, reported, out) {
+            } else if !is_plausible || !self.adopt_ahead(now, journal, child, reported, out) {
                 self.leases.refuse(journal.state(), link, attempt);
             }
             return;
@@ -61,7 +62,7 @@ impl Attempts {
             reported.run_time > Span::ZERO && reported.run_time < open_task.body.saved_time()
         };
         let is_unwanted = state.open.get(&task).is_none_or(is_behind) && !is_leased;
-        if is_unwanted || !may_exist {
+        if is_unwanted || !is_plausible {
             return leases.refuse(state, link, attempt);
         }
         let Some(live) = leases.tasks.get_mut(task) else {
@@ -85,6 +86,7 @@ impl Attempts {
                     leases.sched.mark_started(now, attempt.key);
                 }
             }
+            // The task has since been leased again, so only one of the two attempts may continue.
             TaskStage::Leased { .. } => {
                 live.worker_deaths.note_return();
                 if should_replace_lease(now, state, leases, reported) {
@@ -122,8 +124,8 @@ impl Attempts {
         let Some(class) = self.queues.class_for(journal.state(), leases, key.task) else {
             return;
         };
-        // Journal again that the child holds leases, because a long absence may have cleared that
-        // record.
+        // Journal again that the child is a lessee (may hold leases). After a long absence,
+        // `clear_lessee` may have removed that record.
         leases.record_lessee(journal, child, out);
         leases.children.mark_held(child, key);
         leases.sched.adopt(key, class, child);
@@ -198,7 +200,7 @@ impl Attempts {
 }
 
 /// Handles a lost link, and returns its child. The child keeps its leases for a grace period, whose
-/// length depends on how much of its tasks' run time no checkpoint has saved.
+/// length depends on how long its tasks have run since their last checkpoints.
 pub(crate) fn disconnect_child(
     now: Time,
     state: &DurableState,

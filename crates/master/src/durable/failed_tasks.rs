@@ -17,12 +17,12 @@ pub struct FailedTasks {
     tasks: BTreeMap<TaskId, OpenTask>,
     /// The estimated total size of the task bodies, in bytes.
     body_bytes: u64,
-    /// The tasks whose outputs a retry will need as inputs. The value is the number of failed tasks
-    /// that need them.
+    /// For each task whose outputs a retry will need as inputs, how many failed tasks await those
+    /// outputs.
     awaited: BTreeMap<TaskId, u32>,
     /// Maps old task numbers to the numbers of their retries. Consecutive numbers share one entry.
-    /// For example, if tasks 5 to 7 were retried as 20 to 22, the entry has the key 5, starts at 20
-    /// and has a count of 3.
+    /// For example, if tasks 5 to 7 were retried as 20 to 22, the key 5 maps to
+    /// `RetriedRange { new: 20, count: 3 }`.
     retried: BTreeMap<u64, RetriedRange>,
 }
 
@@ -126,6 +126,7 @@ impl FailedTasks {
 
     /// Records that `task` is retried as `new`, splitting and merging ranges as needed.
     fn record_retry(&mut self, task: u64, new: u64) {
+        // If `task` was retried before, cut it out of its old range.
         if let Some((first, range)) = self.range_of(task) {
             let offset = task - first;
             let tail = RetriedRange {

@@ -122,7 +122,8 @@ fn print_file(args: &EventsArgs, path: &Path) -> Result<ExitCode, CommandError> 
     }
 }
 
-/// Opens a rotated log and seeks past `last_line`, or to the start if that line is missing.
+/// Opens the new log file after a rotation. If the new file also contains `last_line`, the last
+/// line printed, reading continues after that line. Otherwise it begins at the start.
 fn open_after(path: &Path, last_line: &[u8]) -> io::Result<BufReader<File>> {
     let mut reader = BufReader::new(File::open(path)?);
     let mut line = Vec::new();

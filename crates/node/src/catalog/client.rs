@@ -110,7 +110,7 @@ impl Diagnostic for CatalogError {
 
 impl CatalogClient {
     /// Creates a client for the catalog whose replicas (its members) have the addresses `members`.
-    /// A minority of the replicas may be down. `credentials` determine the federation.
+    /// A minority of the replicas may be down. The client authenticates with `credentials`.
     ///
     /// # Panics
     /// Panics if `members` is empty, or outside a tokio runtime.
@@ -295,7 +295,8 @@ impl CatalogClient {
                 limit: u32::try_from(PAGE_ITEMS_MAX).unwrap_or(u32::MAX),
             };
             let page = self.fetch_page(query, freshness, deadline).await?;
-            // A watch from the first page's revision delivers the changes made while later pages were read.
+            // Return the first page's revision, so that a watch also delivers the changes that were
+            // made while the later pages were being read.
             let revision = *first_revision.get_or_insert(page.revision);
             items.extend(page.items);
             match page.next {
@@ -365,8 +366,8 @@ impl CatalogClient {
         }
     }
 
-    /// Closes the connection, unless there are clones. Without this call the replica keeps the link until its idle
-    /// time-out.
+    /// Closes the connection, unless there are clones. Without this call the replica keeps the
+    /// connection open until its idle timeout.
     pub async fn close(self) {
         drop(self.requests);
         if let Some(mut connection) = Arc::into_inner(self.connection) {
@@ -435,7 +436,8 @@ impl CatalogClient {
             let mut lacks_quorum = false;
             loop {
                 let now = self.clock.now();
-                // Allow three round trips: to connect, to open a session and to run the command.
+                // Extend the deadline by the network latency of three steps: connecting, opening a
+                // session and running the command.
                 let deadline = deadline + Span(3 * latency_allowance(&self.connection_info).0);
                 let result = self
                     .request_once(operation.clone(), deadline.min(now + ATTEMPT_TIMEOUT))

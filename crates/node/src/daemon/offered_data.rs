@@ -61,7 +61,9 @@ impl LocalEffects<LocalRequest> for ForemanEffects {
 #[derive(Debug)]
 pub(super) struct OfferedData {
     shared: Arc<SharedData>,
+    /// Sends the results to the foreman's state machine.
     inputs: mpsc::Sender<ForemanInput>,
+    /// The async tasks that perform the reads and writes.
     tasks: Tasks,
 }
 
@@ -120,7 +122,8 @@ impl OfferedData {
         );
         let abort = Arc::clone(lock(&shared.abort_flags).entry(request_id).or_default());
         self.tasks.spawn("written data", async move {
-            // A request that neither writes nor checks a file needs no path lock.
+            // Without `write` and `check`, the request only asks whether writing is permitted, so
+            // it needs no path lock.
             let result = if request.frame.write.is_none() && request.frame.check.is_none() {
                 shared.storage.write(&request, &abort)
             } else {

@@ -119,9 +119,9 @@ impl Handler for Templates {
             // If the id is unknown, use the name in its place so that the job can be cancelled.
             Some((number, id.unwrap_or_else(|| (*word).to_owned()), *line))
         });
-        // Match by id only if the list does not show names. If the job's line in the last listing
-        // (`job.reason`) had its name, the list does show names. A line that now has the id without
-        // the name is then about another job.
+        // Some list commands print no names, so also match jobs by id. Skip a job whose line in the
+        // previous listing (saved in `job.reason`) had its name: this command does print names, so
+        // a line with only the id must be about another job.
         let was_listed_without_name =
             |(number, job): &(&u64, &Job)| !job.reason.contains(&definition.job_name(**number));
         let by_id = jobs

@@ -1,5 +1,6 @@
 //! Time series for a project's history. Task counts are kept in a bounded number of equal-width
-//! buckets, which widen as the history grows. Slot counts are kept as a list of changes.
+//! buckets, which widen as the history grows. The number of slots (cores that workers offer) is
+//! kept as a list of changes.
 
 use std::collections::BTreeMap;
 
@@ -155,7 +156,7 @@ impl Slots {
 
 /// The initial bucket width.
 const INITIAL_WIDTH_MS: u64 = 250;
-/// The maximum number of buckets: twice as many as a figure can show.
+/// The maximum number of buckets: twice as many as a chart can show.
 const BUCKETS_MAX: u64 = 800;
 /// Maximum number of changes to keep: enough for a month in which 1000 workers join and leave
 /// daily.

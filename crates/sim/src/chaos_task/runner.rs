@@ -63,9 +63,9 @@ pub(crate) fn run_result(run: &SimulatedRun) -> RunResult {
     };
     written.advance_to(exit.steps);
     if exit.result.is_ok() && task.has_other_bytes {
-        // Every run must write different contents. `rng` is not enough, because it is seeded by the
-        // attempt number, which a speculative duplicate shares with the original run. So also mix
-        // in the start time.
+        // This task is nondeterministic, so each of its runs must write different contents. Mix in
+        // the start time, because a speculative duplicate has the same attempt number as the
+        // original run, and therefore the same `rng`.
         written.vary_outputs(rng.next() ^ run.started.0);
     }
     let is_interrupted = matches!(
@@ -74,7 +74,7 @@ pub(crate) fn run_result(run: &SimulatedRun) -> RunResult {
     );
     let checkpoint = || {
         if run.template.batch_job.is_some() {
-            // A batch job has no checkpoint files and restarts from the beginning.
+            // An `sbatch` job has no checkpoint files and restarts from the beginning.
             Some(Checkpoint::default())
         } else {
             (exit.steps > resumed_steps)

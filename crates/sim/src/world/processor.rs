@@ -1,9 +1,11 @@
 //! Simulates the CPUs of masters and foremen.
 //!
 //! A process has one event loop. Each input takes CPU time, and its effects are delayed until that
-//! time has passed. A busy process takes longer for each loop iteration (a "turn"), so its batches
-//! grow with the load. Keep-alives also use CPU time. File contents pass through other threads and
-//! the disk, which are both modelled as bandwidth-limited channels on a transfer's path.
+//! time has passed. A busy process takes longer for each loop iteration (a "turn"), so more inputs
+//! accumulate and are handled as one batch. Keep-alive packets also use CPU time.
+//!
+//! File contents bypass the event loop. The threads that transfer them and the disk that stores
+//! them are each modelled as a *channel*: a bandwidth limit that concurrent transfers share.
 
 use muster_proto::wire::Frame;
 use muster_proto::{Span, Time};
@@ -122,11 +124,13 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    /// Updates the CPU share of a process's keep-alives. `links_added` is negative if links were closed.
+    /// Updates the CPU share of a process's keep-alives. `links_added` is negative if links were
+    /// closed.
     pub(super) fn update_keep_alive_load(&mut self, actor: ActorId, links_added: f64) {
         if let (Some(processor), Some(costs)) =
             (&mut self.actors[actor.0].processor, &self.config.costs)
         {
+            // `costs.connection` is the CPU time per second that one link's keep-alives use.
             let share_per_link = costs.connection.as_secs_f64() / processor.speed;
             processor.set_keep_alive_share(
                 self.now,
@@ -152,8 +156,9 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         } as u64;
         let (is_idle, task_cost_override) =
             (processor.busy_until < self.now, host.details.spec.task_cost);
+        // A host may override the cost per task. A nonzero override is charged here, and
+        // `costs.task` is then not charged below.
         processor.add_work(self.now, (task_cost_override.0 * task_count / 2) as f64);
-        // The host's own cost per task, charged above, replaces the configured cost per task.
         let task_count = if task_cost_override == Span::ZERO {
             task_count
         } else {

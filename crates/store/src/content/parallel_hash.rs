@@ -28,7 +28,8 @@ pub(super) fn is_worthwhile(bytes: u64) -> bool {
     bytes >= PARALLEL_BYTES_MIN && GROUPED_FILE_SIZES.contains(&bytes)
 }
 
-/// Hashes the first `bytes` of a file, and passes each piece to `on_piece`, in any order and from several threads.
+/// Hashes the first `bytes` of a file, and passes each piece to `on_piece`, in any order and from
+/// several threads.
 ///
 /// # Errors
 /// Returns any error from `on_piece`, or an IO error such as `UnexpectedEof`.
@@ -111,7 +112,7 @@ fn for_each_range<T: Send>(
     .collect()
 }
 
-/// Reads a file range and returns the hash of each 16 KiB group in it.
+/// Reads a file range and returns the hash of each group, a 16 KiB leaf of the BLAKE3 hash tree.
 fn hash_range(
     file: &File,
     range: Range<u64>,
@@ -150,8 +151,8 @@ fn read_pieces(
 /// The minimum file size for using several threads. Hashing this much takes a hundred times longer
 /// than starting the threads.
 const PARALLEL_BYTES_MIN: u64 = 16 << 20;
-/// The maximum number of threads per file. More would be limited by memory bandwidth, and would
-/// compete with other files.
+/// The maximum number of threads per file. More threads would be limited by memory bandwidth, and
+/// would slow down the work on other files.
 const THREADS_MAX: usize = 4;
 
 #[cfg(test)]
@@ -182,9 +183,9 @@ mod tests {
             let mut writer = sequential_store.writer(size).unwrap();
             writer.write_all(&contents).unwrap();
             writer.finish(Some(digest)).unwrap();
-            let pairs = [&parallel_store, &sequential_store]
+            let hash_trees = [&parallel_store, &sequential_store]
                 .map(|store| fs::read(store.proof_path(digest)).unwrap());
-            assert!(pairs[0] == pairs[1], "{bytes} bytes");
+            assert!(hash_trees[0] == hash_trees[1], "{bytes} bytes");
             assert!(parallel_store.verify(digest).unwrap());
         }
     }

@@ -88,7 +88,7 @@ impl CommandPattern {
         self
     }
 
-    /// Returns whether this is a shell command for the default shell.
+    /// Returns whether this is a shell command for the default shell, which is bash if available.
     pub fn prefers_bash(&self) -> bool {
         self.shell.as_ref().is_some_and(Shell::is_default)
     }
@@ -214,8 +214,8 @@ impl CommandPattern {
         word.unwrap_or_default()
     }
 
-    /// Returns the words that are the same for all rows, splitting scripts into their words. The
-    /// program is left out unless it is a path, because it is searched in `PATH`.
+    /// Returns the words that are the same for all rows, splitting scripts into their words. A
+    /// program name without a slash is left out, because it is looked up in `PATH`.
     pub fn shared_words(&self) -> Vec<CommandWord> {
         let mut words = Vec::new();
         for (position, word) in self.words.iter().enumerate() {
