@@ -14,6 +14,7 @@ pub struct Host {
 }
 
 impl Host {
+    /// Installs a mock for each `(program name, shell script)` pair.
     pub fn new(programs: &[(&str, &str)]) -> Host {
         let fixture = Fixture::new();
         fs::create_dir(fixture.path("bin")).expect("a directory");
@@ -26,10 +27,12 @@ impl Host {
         Host { fixture }
     }
 
+    /// Runs `muster` with the arguments in `line`.
     pub fn run(&self, line: impl CommandLine) -> RunResult {
         self.finish(self.fixture.muster(line))
     }
 
+    /// Runs any command on this host, and waits for it to finish.
     pub fn finish(&self, command: Command) -> RunResult {
         run_to_end(self.with_mocks(command), LONG)
     }

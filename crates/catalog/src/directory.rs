@@ -1,17 +1,19 @@
 //! The directory: the key-value state that Raft replicates to every catalog replica.
 //!
-//! The directory changes only by applying commands in log order, and it never reads a clock. Even a
-//! lease expires through a command, which the leader proposes. Every command gets a reply, even a
-//! malformed one, and every collection is bounded. Each change updates a hash of the state, so that
-//! replicas can detect divergence (C7 in `docs/reference/guarantees.md`).
+//! The directory changes only by applying commands in log order. Every command gets a reply, even a
+//! malformed command, and every collection is bounded. Each change updates a hash of the state, so
+//! that replicas can detect divergence (C7 in `docs/reference/guarantees.md`). A client sends its
+//! commands within a *session*, so that a retry is not applied twice.
 //!
-//! An item may have a *lease*: it is then removed unless its owner renews it in time. A client
-//! sends its commands within a *session*, so that a retry is not applied twice.
+//! An item may have a *lease*: it is then removed unless its owner renews it in time. The directory
+//! never reads a clock, so the leader proposes an `Expire` command when a lease runs out.
 //!
-//! There are three counters. The *revision* counts the changes to the whole directory, and an
-//! item's *version* counts the changes to that item. The *command version* enables commands that
-//! later releases added: a command of version 3 is refused while the directory is still at version
-//! 2.
+//! There are three counters:
+//!
+//! - The *revision* counts the changes to the whole directory.
+//! - An item's *version* counts the changes to that item.
+//! - The *command version* enables commands that later releases added. For example, a command of
+//!   version 3 is refused while the command version is still 2.
 
 mod claims;
 mod keys;
@@ -415,7 +417,7 @@ impl Directory {
         let old_bytes = self
             .items
             .get(key)
-            .map(|old_bytes| hash_and_size(key, old_bytes).1);
+            .map(|old_item| hash_and_size(key, old_item).1);
         let count = self.count_by_kind.get(&key.kind).copied().unwrap_or(0);
         let total_bytes = self.item_bytes - old_bytes.unwrap_or(0) + hash_and_size(key, item).1;
         let is_full =

@@ -1,10 +1,6 @@
 //! Decides whether a task fits a worker. Both the schedulers and the pools, which start workers as
 //! batch jobs or over ssh, use these functions. A pool therefore never starts a worker that the
 //! scheduler would leave idle.
-//!
-//! A worker's shape is its cores, memory, disk and GPUs. Counted resources are named quantities,
-//! such as licences. An in-place task runs in the submitter's directory on a shared filesystem
-//! instead of a sandbox.
 
 use std::collections::BTreeSet;
 
@@ -28,18 +24,21 @@ pub struct Request {
     pub resources: Resources,
     /// The share of a single GPU that the task uses, in thousandths; 0 for exclusive GPUs.
     pub gpu_share_milli: u32,
+    /// Counted resources, which are named quantities such as licences.
     pub counted: Counted,
 }
 
 /// The properties of a worker that determine which tasks it accepts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerLimits {
+    /// The worker's cores, memory, disk and GPUs.
     pub shape: Resources,
     pub counted: Counted,
     pub features: BTreeSet<String>,
     /// The time that the worker had left for tasks when it connected; `None` without a time limit.
     pub time: Option<Span>,
-    /// The directories of in-place tasks that the worker cannot access, identified by [`place_id`].
+    /// The directories that the worker cannot access, identified by [`place_id`]. They matter to
+    /// in-place tasks, which run in the submitter's directory instead of a sandbox.
     pub unseen_places: BTreeSet<u64>,
 }
 
@@ -109,8 +108,8 @@ impl Request {
         }
     }
 
-    /// Returns how many tasks with this request a worker can run concurrently. A fractional request
-    /// cannot span two GPUs.
+    /// Returns how many tasks with this request a worker can run concurrently. A share of a GPU
+    /// must come from a single GPU.
     pub fn times_in(&self, shape: &Resources, counted: &Counted) -> u32 {
         self.times_in_shape(shape)
             .min(self.counted.times_in(counted))

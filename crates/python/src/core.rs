@@ -1,9 +1,11 @@
 //! `Core`, the Python class that wraps a task queue.
 //!
-//! A task has a number, which this queue assigns, and an id, which the master assigns. A task may
-//! also have a key, by which a restarted script finds the task instead of running it again. An
-//! "earlier process" is a previous run of the script. A "call" is a task that runs a Python
-//! function.
+//! A task runs a command, or is a *call* of a Python function. It has up to three identifiers:
+//!
+//! - Its *number* is assigned by this queue.
+//! - Its *id* is assigned by the master.
+//! - Its optional *key* lets a restarted script find a task that an earlier process of the script
+//!   submitted, instead of running the task again.
 
 use std::path::PathBuf;
 use std::sync::mpsc::RecvTimeoutError;

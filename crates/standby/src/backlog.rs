@@ -121,7 +121,7 @@ impl Backlog {
         }
     }
 
-    /// Returns whether the backlog exceeds its limit, in which case mirroring must stop.
+    /// Returns whether the backlog exceeds its limit, in which case replication must stop.
     pub fn is_full(&self) -> bool {
         self.bytes > MIRROR_BACKLOG_BYTES_MAX
     }

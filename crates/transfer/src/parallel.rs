@@ -33,6 +33,7 @@ pub fn maintain<'a>(
             return std::future::pending().await;
         }
         loop {
+            // Sleep until a transfer uses the link.
             link.window().wait_for_use().await;
             scale_connections(link, credentials, store).await;
         }
@@ -159,6 +160,8 @@ mod tests {
     use crate::fetch::fetch;
     use crate::fetch_queue::FetchQueue;
 
+    /// Each of three parallel connections must carry a part of a 40 MiB file. They close with the
+    /// primary connection, whose statistics include their bytes.
     #[tokio::test]
     async fn a_parent_fetches_a_file_over_all_parallel_connections_of_its_child() {
         let (authority, dir) = (
@@ -182,7 +185,7 @@ mod tests {
             Arc::<ConnectionPool>::default(),
             Tasks::new(),
         );
-        let dial_count = dial(address, &foreman, LinkKind::Bulk, &[Role::Master])
+        let dialled = dial(address, &foreman, LinkKind::Bulk, &[Role::Master])
             .await
             .unwrap();
         let accepted = listener.accept().await.unwrap();
@@ -191,7 +194,7 @@ mod tests {
             let added = dial_parallel(address, &foreman, Role::Master)
                 .await
                 .unwrap();
-            let (primary, source) = (dial_count.clone(), source.clone());
+            let (primary, source) = (dialled.clone(), source.clone());
             tasks.spawn("test", async move {
                 serve_parallel(&primary, added, source).await
             });
@@ -221,7 +224,7 @@ mod tests {
                 .iter()
                 .all(|link| link.statistics().received_bytes > 2 << 20 && !link.window().is_used())
         );
-        dial_count.close(CloseCode::Done);
+        dialled.close(CloseCode::Done);
         for link in links {
             link.closed().await;
         }

@@ -61,8 +61,8 @@ impl Keys {
         }
     }
 
-    /// Returns credentials for a process on this host. A joined host requests them from `parents`
-    /// and from the processes through which it joined. This call blocks.
+    /// Returns credentials for a process on this host. A joined host requests them from the masters
+    /// or foremen at `parents`, or from the daemons through which it joined. This call blocks.
     ///
     /// # Errors
     /// Fails if the name is invalid, no process answers, or the authority refuses the request.

@@ -32,7 +32,10 @@ impl DemoTasks {
     pub fn new(dir: &Path) -> Result<DemoTasks, CommandError> {
         let mut files = Vec::new();
         let mut inputs = Vec::new();
-        for (name, contents, mode) in [(PROGRAM, GOMODEL, 0o755), (NATIVE, UBIQUITIN, 0o644)] {
+        for (name, contents, mode) in [
+            (PROGRAM, GOMODEL, 0o755),
+            (STRUCTURE_FILE, UBIQUITIN, 0o644),
+        ] {
             let path = dir.join(name);
             let result = fs::write(&path, contents)
                 .and_then(|()| fs::set_permissions(&path, Permissions::from_mode(mode)));
@@ -78,7 +81,11 @@ impl DemoTasks {
     /// Builds the body of `task`. `state` is the replica's state file from the previous round.
     pub fn body(&self, task: &RoundTask, state: Option<&ReturnedFile>) -> TaskBody {
         let mut command = vec![PROGRAM_PATH.to_owned()];
-        command.extend(ensemble::arguments(task, NATIVE, ensemble::MD_STEPS));
+        command.extend(ensemble::arguments(
+            task,
+            STRUCTURE_FILE,
+            ensemble::MD_STEPS,
+        ));
         let inputs = state.map(|state| InputFile {
             name: state.name.clone(),
             file: state.file,
@@ -109,7 +116,7 @@ fn to_argv(arguments: &[String]) -> Argv {
 
 const PROGRAM: &str = "gomodel";
 const PROGRAM_PATH: &str = "./gomodel";
-const NATIVE: &str = "ubiquitin-ca.pdb";
+const STRUCTURE_FILE: &str = "ubiquitin-ca.pdb";
 
 /// The simulation executable, compiled by the build script.
 const GOMODEL: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/gomodel"));
@@ -128,6 +135,7 @@ mod tests {
         let task = &ensemble::exchange(1).round_tasks()[0];
         let body = tasks.body(task, None);
         let arguments: Vec<&str> = body.argv.iter().collect();
+        // Run 50 simulation steps instead of `MD_STEPS`, to keep the test fast.
         let shorter = arguments
             .iter()
             .map(|word| if *word == "5000" { "50" } else { word });
@@ -150,6 +158,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let tasks = DemoTasks::new(dir.path()).expect("the demo's files can be written");
         let mut exchange = ensemble::exchange(1);
+        // Finish the first round with an arbitrary energy for each replica.
         exchange
             .finish_round(&[-80.0; ensemble::RUNGS])
             .expect("a round");
@@ -172,6 +181,7 @@ mod tests {
             body.argv.iter().any(|word| word == state.name.as_str()),
             "the arguments name the state file"
         );
+        // Only the program and the protein are uploaded.
         assert_eq!(tasks.files().len(), 2);
     }
 }

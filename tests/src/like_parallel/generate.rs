@@ -1,7 +1,7 @@
 //! Generates random GNU parallel command lines, with their argument sources and input files.
 //!
-//! In the templates, `{@}` is the placeholder for the file argument. It becomes `{}` if each task
-//! has one argument, and `{1}` otherwise.
+//! Commands are drawn from the lists of templates below. In a template, `@` stands for the position
+//! of the file argument: `{@}` becomes `{}` if each task has one argument, and `{1}` otherwise.
 
 use std::ffi::OsString;
 use std::fmt;
@@ -259,7 +259,8 @@ impl Case {
             _ => (&[], None),
         };
         self.options.extend(options);
-        // `-N` is a known difference, for which Muster's message mentions `{1}, {2}`.
+        // With `-N`, the two programs treat `{}` inside a longer word differently. Muster then
+        // advises writing `{1}, {2}`.
         self.difference_message = options.contains(&"-N").then_some("{1}, {2}");
         if let Some(list_file) = list_file {
             self.files.push((b"list".to_vec(), list_file));

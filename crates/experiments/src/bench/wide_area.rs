@@ -51,10 +51,11 @@ struct WideAreaResults {
     shape: &'static str,
     /// From the first submit to the last outcome, median of the rounds.
     seconds: f64,
-    /// The theoretical lower bound for this workload on the simulated link.
+    /// The theoretical lower bound for this workload, given the link's delay and bandwidth.
     least_seconds: f64,
     /// `seconds` relative to `least_seconds`.
     ratio: f64,
+    /// The simulator's prediction of `seconds`.
     simulated_seconds: f64,
 }
 

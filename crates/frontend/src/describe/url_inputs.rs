@@ -1,4 +1,5 @@
-//! Input files that are given by URL.
+//! Fetches input files that are given by URL. The master is also told the URLs, so that sites can
+//! download the files directly.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -83,7 +84,7 @@ impl Drop for UrlInputs {
 }
 
 /// Downloads `url` to `path`, and starts over after a transient error. `curl --retry` cannot do
-/// this, because `curl` writes to a pipe.
+/// this, because `curl` writes to a pipe and cannot take back the bytes of a failed attempt.
 fn download(url: &str, path: &Path) -> io::Result<()> {
     let mut waits = RETRY_WAITS_S.into_iter();
     loop {

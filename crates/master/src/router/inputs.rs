@@ -29,8 +29,8 @@ impl Machine for Master {
         }
         // If the process was suspended, that time must not count towards the timeouts for sites.
         self.discount_sleep(now);
-        // Update the scheduler's clock first, because ending a lease or a link may start a
-        // `--delay` interval.
+        // `advance_drains` also sets the scheduler's clock. Do that first, because ending a lease
+        // or a link may start a `--delay` interval, which must count from the current time.
         self.attempts.leases.sched.advance_drains(now);
         match input {
             Input::Tick => return self.finish_turn(now, out),
@@ -77,7 +77,8 @@ impl Machine for Master {
         });
         [
             tick,
-            // Ignore this deadline while leasing is paused, because no tick would clear it.
+            // Ignore this deadline while leasing is paused. A tick would place no tasks then, so
+            // the deadline would stay due and cause a busy loop.
             leases.placement_deadline().filter(|_| self.may_lease()),
             leases.stopping().deadline(leases.tasks()),
             leases.children.deadline(),
@@ -137,8 +138,8 @@ impl Master {
             }
             Frame::WithdrawReserves(_) => {
                 leases.reserves.suspend(now);
-                // Update immediately, so that the next status request on this link shows the
-                // result.
+                // Reserves are the tasks that sites hold in case of a master outage. Withdraw them
+                // immediately, so that the next status request on this link shows the result.
                 self.attempts
                     .update_reserves(now, journal, &views.pools, out);
             }
@@ -351,8 +352,8 @@ impl Master {
                 files.collector.end_connection(sender, may_return)
             }
             StoreEvent::Saved(pack) => {
-                // A pack holds the stdout and stderr of undelivered outcomes. It may already be
-                // garbage, if they were all delivered while it was being saved.
+                // A pack holds the stdout and stderr of undelivered outcomes. Let the garbage
+                // collector check it, because all of them may have been delivered during the save.
                 files.collector.add_candidates(pack.map(|file| file.digest));
                 users.streams.record_pack(now, journal, pack, out);
             }

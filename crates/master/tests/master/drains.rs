@@ -1,5 +1,7 @@
 //! Tests for drains (time windows in which a host or site gets no tasks), for workers with limited
-//! time, and for the demand that is reported to worker pools.
+//! time, and for the demand (the waiting tasks) that the master reports to worker pools.
+//!
+//! The prefix `s4_` refers to guarantee S4 in `docs/reference/guarantees.md`.
 
 use muster_proto::wire::{DrainChange, DrainWindow, Drains, Frame, PoolCapacity, TimeLeft};
 use muster_proto::{MasterId, Peer, Role, Span};
@@ -68,6 +70,7 @@ fn only_tasks_that_end_before_a_drain_may_start() {
     assert_eq!(harness.take_assigned(worker), []);
     harness.submit_tasks(short, 1);
     assert_eq!(harness.take_assigned(worker).len(), 1);
+    // Without the drain, the long task can start too.
     assert_eq!(drain(&mut harness, DrainChange::Remove, &window), []);
     harness.tick();
     assert_eq!(harness.take_assigned(worker).len(), 1);
@@ -117,6 +120,7 @@ fn s4_every_undrained_site_gets_the_full_demand() {
         })
     });
     harness.submit_tasks(template(0), 30);
+    // Returns each site's demand, which is the master's reply to `PoolCapacity`.
     let query_demand = |harness: &mut Harness| {
         for site in sites {
             harness.receive(site, PoolCapacity { workers: 10 });

@@ -66,9 +66,9 @@ async fn register_if_changed(
         addresses: addresses.clone(),
     };
     let result = client.command(command.clone(), REQUEST_TIMEOUT).await;
-    // The catalog's command version, which determines the commands that it accepts, is too low for
-    // `MoveReplica`. If all other replicas answer with wire version 10 or later, they understand
-    // that command, so raise the command version and try again.
+    // `NeedsUpgrade` means that the catalog has not enabled `MoveReplica` yet. Enable it by raising
+    // the command version, and try again. That is safe only if every other replica understands the
+    // command, which it shows by answering with wire version 10 or later.
     if result == Err(CatalogError::Refused(Refusal::NeedsUpgrade)) {
         for member in &others {
             if wire_version_of(member, credentials).await < Some(TENTH_VERSION) {

@@ -102,7 +102,8 @@ pub async fn keep_registered(
                     tracing::info!(%name, "registered with the catalog");
                 }
                 logged_error = None;
-                // Retry a rejected claim quickly, because a new catalog enables claims one second
+                // The name may be registered without its claim, if the catalog has not enabled
+                // claims yet. Retry quickly then, because a new catalog enables claims one second
                 // after its first project registers.
                 if (1..=FAST_CLAIM_RETRIES).contains(&registration.rejected_claim_count) {
                     CLAIM_RETRY_DELAY
@@ -175,8 +176,8 @@ impl Registration {
         if let (Value::Project(project), Ok(())) = (&value, &result) {
             self.epoch = Some(project.epoch);
         }
-        // Report the name as lost only if this process has registered it before. Until then, the
-        // entry may belong to an earlier project with the same name.
+        // Report the name as lost only if this process has registered it before (`epoch` is set).
+        // Until then, the entry may belong to an earlier project with the same name.
         if let (Some(claim), Some(_)) = (&self.claim, self.epoch)
             && let Err(CatalogError::Refused(refusal @ (Refusal::Outdated | Refusal::OwnedByOther))) =
                 result

@@ -39,7 +39,7 @@ struct LinkEntry {
 }
 
 impl LinkTable {
-    /// Returns the existing link of the same peer, which must be removed first.
+    /// Returns the existing link of the same peer, which `new_link` supersedes.
     ///
     /// User links never supersede each other, because one user may run several commands at once.
     pub(super) fn existing_link(&self, new_link: &NewLink) -> Option<LinkId> {
@@ -103,8 +103,8 @@ impl LinkTable {
         self.queue(id, |outbox| outbox.push_encoded(bytes))
     }
 
-    /// Returns whether the link's peer runs an earlier release. `LAST_VERSION` (8) is the last wire
-    /// version of those releases, not the current version.
+    /// Returns whether the link's peer runs an earlier release that speaks a legacy wire version,
+    /// that is, `legacy::LAST_VERSION` or lower.
     pub(super) fn is_earlier_release(&self, id: LinkId) -> bool {
         let entry = self.links.get(&id);
         entry.is_some_and(|entry| entry.outbox.version() <= LAST_VERSION)

@@ -88,38 +88,68 @@ impl Sentence<Note> {
 impl NoteKind {
     pub(super) fn problem(&self) -> Option<ProblemKind> {
         Some(match self {
-NoteKind::JobsPending(_) => warning("jobs_pending").remedy("if that is a limit, ask the cluster's support, or change the pool's account or size"),
-NoteKind::TunnelDown { needs_login: true, .. } => fault("tunnel_needs_login"),
-NoteKind::TunnelDown { .. } => fault("tunnel_down").remedy("check that you can log in there with ssh"),
-NoteKind::QuorumLost => fault("quorum_lost").remedy("start the replicas that `muster catalog status` shows as down"),
-NoteKind::StandbySilent(_) => fault("standby_silent").remedy("start the standby, or check the master from there"),
-NoteKind::StandbyUnreachable { .. } => fault("standby_unreachable"),
-NoteKind::StandbyRefused { .. } => warning("standby_refused"),
-NoteKind::DiskStalled { .. } => fault("disk_stalled").remedy("if it lasts, tell that host's administrator"),
-NoteKind::MasterDiskFull | NoteKind::ForemanDiskFull => fault("disk_full"),
-NoteKind::DiskShort { .. } | NoteKind::QuotaExceeded { .. } => warning("disk_short"),
-NoteKind::JournalFailed { .. } => fault("journal_failed").remedy("run `muster disk` on that host"),
-NoteKind::BudgetLow { budget, used, .. } if *used < budget.core_time => warning("budget_low").remedy(RAISE_BUDGET),
-NoteKind::BudgetLow { .. } => fault("budget_spent").remedy(RAISE_BUDGET),
-NoteKind::SubtasksStarved { .. } => fault("subtasks_starved").remedy("add workers, or cancel the outer tasks and run fewer at once with -j"),
-NoteKind::TooManyFailures { .. } => warning("failure_limit").remedy("fix the cause, and repeat the command with --resume-failed"),
-NoteKind::PoolsIdle { .. } => warning("pool_idle").remedy("see `muster pool list` at that site"),
-NoteKind::RulesInvalid => warning("rules_invalid").remedy("`muster site rules` there shows the error"),
+            NoteKind::JobsPending(_) => warning("jobs_pending")
+                .remedy("if that is a limit, ask the cluster's support, or change the pool's account or size"),
+            NoteKind::TunnelDown { needs_login: true, .. } => fault("tunnel_needs_login"),
+            NoteKind::TunnelDown { .. } => fault("tunnel_down")
+                .remedy("check that you can log in there with ssh"),
+            NoteKind::QuorumLost => fault("quorum_lost")
+                .remedy("start the replicas that `muster catalog status` shows as down"),
+            NoteKind::StandbySilent(_) => fault("standby_silent")
+                .remedy("start the standby, or check the master from there"),
+            NoteKind::StandbyUnreachable { .. } => fault("standby_unreachable"),
+            NoteKind::StandbyRefused { .. } => warning("standby_refused"),
+            NoteKind::DiskStalled { .. } => fault("disk_stalled")
+                .remedy("if it lasts, tell that host's administrator"),
+            NoteKind::MasterDiskFull | NoteKind::ForemanDiskFull => fault("disk_full"),
+            NoteKind::DiskShort { .. } | NoteKind::QuotaExceeded { .. } => warning("disk_short"),
+            NoteKind::JournalFailed { .. } => fault("journal_failed")
+                .remedy("run `muster disk` on that host"),
+            NoteKind::BudgetLow { budget, used, .. } if *used < budget.core_time => warning("budget_low")
+                .remedy(RAISE_BUDGET),
+            NoteKind::BudgetLow { .. } => fault("budget_spent").remedy(RAISE_BUDGET),
+            NoteKind::SubtasksStarved { .. } => fault("subtasks_starved")
+                .remedy("add workers, or cancel the outer tasks and run fewer at once with -j"),
+            NoteKind::TooManyFailures { .. } => warning("failure_limit")
+                .remedy("fix the cause, and repeat the command with --resume-failed"),
+            NoteKind::PoolsIdle { .. } => warning("pool_idle")
+                .remedy("see `muster pool list` at that site"),
+            NoteKind::RulesInvalid => warning("rules_invalid")
+                .remedy("`muster site rules` there shows the error"),
             NoteKind::SiteLost { .. } => fault("site_lost").remedy("otherwise start its foreman"),
-NoteKind::SiteStopped { .. } => warning("site_stopped").remedy("`muster site start` there ends the stop"),
-NoteKind::ExcludedBySites { .. } => warning("site_excludes"),
-NoteKind::SubmitterExcluded { .. } => warning("site_excludes").remedy("ask the site's operator"),
-NoteKind::NotReached { .. } => fault("link_missing"),
-NoteKind::LinkSilent { .. } => fault("link_silent").remedy(CHECK_LINK),
-NoteKind::LinkLossy { .. } => warning("link_lossy").remedy(CHECK_LINK),
-NoteKind::CertificateExpires { .. } | NoteKind::RenewalWaits { .. } => warning("certificate_expires").remedy("check that a daemon runs on the host with the federation's key"),
-NoteKind::CertificateRefused { .. } => warning("certificate_refused").remedy("see `muster key list`"),
-NoteKind::HostFails(_) => warning("host_fails"),
-NoteKind::ProjectHasTooFew { .. } => warning("resource_short"),
-NoteKind::OutlastsJob { .. } => warning("task_outlasts_job"),
-NoteKind::AttemptsOverlapped { .. } => warning("attempts_overlapped"),
-NoteKind::Restarted(_) | NoteKind::MixedInput(_) | NoteKind::RunningEstimated | NoteKind::ChildSilent { .. } | NoteKind::Quarantined { .. } | NoteKind::Omitted { .. } | NoteKind::NoAnswer { .. } | NoteKind::LinkLost { .. } | NoteKind::ListsNoWorkers { .. } | NoteKind::LinkByTcp { .. } | NoteKind::Recomputing { .. } | NoteKind::Drained { .. } | NoteKind::ProjectResources { .. } | NoteKind::SiteClosed { .. } | NoteKind::Share { .. } | NoteKind::SlotCopies { .. } => return None,
-})
+            NoteKind::SiteStopped { .. } => warning("site_stopped")
+                .remedy("`muster site start` there ends the stop"),
+            NoteKind::ExcludedBySites { .. } => warning("site_excludes"),
+            NoteKind::SubmitterExcluded { .. } => warning("site_excludes")
+                .remedy("ask the site's operator"),
+            NoteKind::NotReached { .. } => fault("link_missing"),
+            NoteKind::LinkSilent { .. } => fault("link_silent").remedy(CHECK_LINK),
+            NoteKind::LinkLossy { .. } => warning("link_lossy").remedy(CHECK_LINK),
+            NoteKind::CertificateExpires { .. } | NoteKind::RenewalWaits { .. } => warning("certificate_expires")
+                .remedy("check that a daemon runs on the host with the federation's key"),
+            NoteKind::CertificateRefused { .. } => warning("certificate_refused")
+                .remedy("see `muster key list`"),
+            NoteKind::HostFails(_) => warning("host_fails"),
+            NoteKind::ProjectHasTooFew { .. } => warning("resource_short"),
+            NoteKind::OutlastsJob { .. } => warning("task_outlasts_job"),
+            NoteKind::AttemptsOverlapped { .. } => warning("attempts_overlapped"),
+            NoteKind::Restarted(_)
+            | NoteKind::MixedInput(_)
+            | NoteKind::RunningEstimated
+            | NoteKind::ChildSilent { .. }
+            | NoteKind::Quarantined { .. }
+            | NoteKind::Omitted { .. }
+            | NoteKind::NoAnswer { .. }
+            | NoteKind::LinkLost { .. }
+            | NoteKind::ListsNoWorkers { .. }
+            | NoteKind::LinkByTcp { .. }
+            | NoteKind::Recomputing { .. }
+            | NoteKind::Drained { .. }
+            | NoteKind::ProjectResources { .. }
+            | NoteKind::SiteClosed { .. }
+            | NoteKind::Share { .. }
+            | NoteKind::SlotCopies { .. } => return None,
+        })
     }
 }
 

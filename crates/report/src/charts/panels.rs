@@ -37,8 +37,8 @@ pub struct Panel {
 /// How a panel draws its series.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PanelStyle {
-    /// Hatched step functions, stacked. A value holds until the next point; the last point only ends the series. All
-    /// series have their points at the same positions.
+    /// Hatched step functions, stacked. A value holds until the next point, so the last point only
+    /// ends the series. All series have their points at the same positions.
     StackedAreas,
     /// Dashed lines from point to point.
     Lines,
@@ -357,12 +357,12 @@ mod tests {
 
     #[test]
     fn a_layer_without_height_has_no_outline() {
-        let elements = |values: &[f64]| nonzero_ranges(values).collect::<Vec<_>>();
+        let ranges = |values: &[f64]| nonzero_ranges(values).collect::<Vec<_>>();
         // The last value only ends the series, so it belongs to no range.
-        assert_eq!(elements(&[0.0, 1.0, 2.0, 0.0, 3.0, 9.0]), [1..3, 4..5]);
-        assert_eq!(elements(&[1.0, 0.0, 2.0, 0.0]), [0..1, 2..3]);
-        assert!(elements(&[0.0, 5.0]).is_empty());
-        assert!(elements(&[]).is_empty());
+        assert_eq!(ranges(&[0.0, 1.0, 2.0, 0.0, 3.0, 9.0]), [1..3, 4..5]);
+        assert_eq!(ranges(&[1.0, 0.0, 2.0, 0.0]), [0..1, 2..3]);
+        assert!(ranges(&[0.0, 5.0]).is_empty());
+        assert!(ranges(&[]).is_empty());
     }
 
     #[test]

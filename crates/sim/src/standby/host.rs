@@ -1,9 +1,9 @@
 //! Hosts in the standby chaos tests: process starts and crashes, and a model of the primary's event
 //! loop.
 //!
-//! The primary is the active master. It appends random journal records that reference or release
-//! files, and replicates them to a standby. A mutant is a deliberate bug that the tests must
-//! detect.
+//! The primary is the active master. It appends random journal records that reference a file
+//! (`Names`) or release it (`Releases`), and replicates them to a standby. A mutant is a deliberate
+//! bug that the tests must detect.
 
 use std::collections::BTreeSet;
 
@@ -48,7 +48,7 @@ pub(super) struct PrimaryProcess {
     pub epoch: Epoch,
     /// The records that are not on disk yet.
     pub unwritten: Vec<Record>,
-    /// The number of acknowledged records.
+    /// The number of records that the primary has acknowledged, and that must never be lost.
     acknowledged_count: usize,
     /// The changes that the standby has not confirmed yet.
     pub backlog: Option<Backlog>,
@@ -146,7 +146,7 @@ impl World {
     pub fn tick(&mut self, host: usize) -> Result<(), Finding> {
         let disk = &self.hosts[host].disk;
         // A primary that had a standby (`Paired`) may have been replaced while it was down. It must
-        // therefore restart as a standby and ask the catalog, which this mutant omits.
+        // therefore restart as a standby and ask the catalog. The mutant below skips that check.
         let skips_catalog_check =
             disk.role == Role::Paired && self.mutant == Some(StandbyMutant::RestartWithoutCatalog);
         match self.hosts[host].process {

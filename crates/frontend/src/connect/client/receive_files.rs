@@ -1,8 +1,8 @@
 //! Downloads files from a master, verifies their digests, and publishes them by renaming them to
 //! their final names.
 //!
-//! Small files are requested together, as a *pack* that shares one stream. They are then written to
-//! disk and published in *batches*. Large downloads resume after an interruption.
+//! Small files are requested together, as a *pack* that shares one stream. A pack is written to
+//! disk and published in one or more *batches*. Large downloads resume after an interruption.
 //!
 //! A *direct output* is a file that a worker on this host has left on the local file system. It is
 //! moved instead of downloaded.

@@ -50,7 +50,7 @@ pub(super) fn with_inner_scripts(mut words: Vec<CommandWord>, depth: u32) -> Vec
 }
 
 /// Expands one word of a script. `values` holds the task's arguments for each placeholder, such as
-/// `{}`. A word with a variable or command substitution expands to nothing.
+/// `{}`. Returns no words for a variable or command substitution, whose value is not known yet.
 pub(super) fn expand(word: &Word, script: &Script, values: &[Vec<String>]) -> Vec<CommandWord> {
     if word.is_computed {
         return Vec::new();
@@ -132,18 +132,18 @@ fn expand_braces(word: Vec<WordPart>) -> Vec<Vec<WordPart>> {
 /// Returns `None` if there is nothing to expand.
 fn expand_first(word: &[WordPart]) -> Option<Vec<Vec<WordPart>>> {
     let mut open_braces = Vec::new();
-    for (close, part) in word.iter().enumerate() {
+    for (index, part) in word.iter().enumerate() {
         if *part == WordPart::Bare('{') {
-            open_braces.push(close);
+            open_braces.push(index);
         } else if *part == WordPart::Bare('}')
             && let Some(open) = open_braces.pop()
         {
-            let content = &word[open + 1..close];
+            let content = &word[open + 1..index];
             let items = content.split(|part| *part == WordPart::Bare(','));
             let items = Some(Vec::from_iter(items.map(<[_]>::to_vec)));
             let items = items.filter(|items| items.len() > 1);
             if let Some(items) = items.or_else(|| expand_sequence(&text_of(content))) {
-                let join = |item: Vec<_>| [&word[..open], &item, &word[close + 1..]].concat();
+                let join = |item: Vec<_>| [&word[..open], &item, &word[index + 1..]].concat();
                 return Some(items.into_iter().map(join).collect());
             }
         }
@@ -186,8 +186,8 @@ fn expand_sequence(text: &str) -> Option<Vec<Vec<WordPart>>> {
     Some(items.iter().map(quoted).collect())
 }
 
-/// The maximum number of brace expansion steps per word. Files named by further items are not
-/// uploaded.
+/// The maximum number of brace expansion steps per word. If a word needs more steps, the files that
+/// its remaining expansions name are not uploaded.
 const EXPANSIONS_MAX: usize = 20_000;
 /// Maximum depth to which nested scripts are parsed.
 const SCRIPT_DEPTH_MAX: u32 = 3;

@@ -1,6 +1,8 @@
-//! Updates a task's input directories with outputs of earlier steps that have not been downloaded
-//! yet. Otherwise the task would read stale local copies. A *step* is one command in a chain of
-//! dependent commands.
+//! Updates a task's input directories with the outputs of earlier *steps*, that is, earlier
+//! commands in a chain of dependent commands.
+//!
+//! For example, one step writes `data/a.txt`, and the next step has the input directory `data`. If
+//! `a.txt` has not been downloaded yet (it is *pending*), the local `data` is stale.
 //!
 //! A named output becomes an ordinary dependency. If a step declares a pattern or `--output .`, the
 //! file names are not known in advance, so the task gets an [`Overlay`]: the worker copies that
@@ -31,7 +33,7 @@ use crate::{Client, FileError, TaskRange};
 pub(super) struct StepGraph {
     tasks: BTreeMap<TaskId, StepTask>,
     summary: EarlierSteps,
-    /// Whether any task has *pending* outputs, which have not been downloaded yet.
+    /// Whether any task has pending outputs.
     has_pending_outputs: bool,
     /// Whether a task with `--output .` has pending outputs.
     has_pending_directory: bool,
@@ -172,6 +174,8 @@ impl StepTask {
     /// name of the staging directory unique.
     fn overlay(&self, directory: &str, number: usize) -> Option<DependencyKind> {
         let path = |text: &str| RelPath::new(if text.is_empty() { HERE } else { text }).ok();
+        // If `directory` is inside the output directory, copy only that part of the outputs.
+        // Otherwise copy all outputs to the output directory.
         let (output, target) = strip_directory(directory, &self.output_dir)
             .map_or(("", &*self.output_dir), |rest| (rest, directory));
         Some(DependencyKind::Overlay(Box::new(Overlay {
@@ -227,8 +231,9 @@ impl Ensemble {
                 }
                 for name in names {
                     let path = join(&task.output_dir, name);
-                    // An output directory needs an overlay too. An ordinary dependency would
-                    // replace the whole local directory, which may hold other results.
+                    // Overlays are needed for a pattern, and for a path that occurs twice. They are
+                    // also needed if the output is a directory, because an ordinary dependency
+                    // would replace the whole local directory, which may hold other results.
                     needs_overlays |= is_pattern(name)
                         || local_path(&path).is_dir()
                         || named_outputs.insert(path, (id, name)).is_some();
@@ -286,6 +291,7 @@ impl Ensemble {
     }
 }
 
+/// Returns the tasks that must succeed according to `dependencies`.
 fn required_successes(dependencies: impl Iterator<Item = Dependency>) -> Vec<TaskRange> {
     let successes = dependencies.filter(|dependency| dependency.kind == DependencyKind::Succeeded);
     successes

@@ -10,7 +10,8 @@ use super::{Syntax, format_list};
 use crate::describe::arguments::CommandWord;
 use crate::describe::command_files::Listings;
 
-/// The related files that are not uploaded, keyed by the pattern that would upload them.
+/// The related files that are not uploaded, keyed by an input pattern that would upload them, such
+/// as `ref.fa.*`.
 #[derive(Debug, Default)]
 pub struct RelatedFiles {
     /// Files related to the inputs that all tasks share. They are always reported.
@@ -134,8 +135,8 @@ pub fn relative_words(words: Vec<CommandWord>) -> impl Iterator<Item = String> {
         .filter(|text| !text.starts_with('/'))
 }
 
-/// Returns whether an extension marks a backup, a batch job's log (`o1234`) or a renamed result
-/// (`t7`).
+/// Returns whether an extension marks a leftover: a backup, a batch job's log (`o1234`), or a
+/// result that was renamed with its task's id (`t7`).
 fn is_leftover(suffix: &str) -> bool {
     let job = suffix.strip_prefix(['o', 'e', 't']).map(str::parse::<u64>);
     matches!(suffix, "bak" | "orig" | "old" | "save")

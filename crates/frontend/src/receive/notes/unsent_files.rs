@@ -137,7 +137,8 @@ fn find_next_to_inputs(inputs: &[String], names: &[&str], listings: &Listings) -
         .collect()
 }
 
-/// Generalises `names`, which are only a sample, to one pattern per directory and extension.
+/// Returns one pattern per directory and extension, such as `data/*.txt`. `names` is only a sample
+/// of the unsent files, and the patterns are meant to cover the rest too.
 fn generalize_to_patterns(names: &[String]) -> Vec<String> {
     let pattern = |name: &String| {
         let (directory, base) = name.split_at(name.rfind('/').map_or(0, |offset| offset + 1));
@@ -175,8 +176,8 @@ impl Mention<'_> {
         };
         if text.starts_with('/') {
             // A sandbox's path ends in `box` or `box/here`, so convert `/tmp/x/box/a.txt` to
-            // `a.txt`. If the absolute path exists locally, it is not in a sandbox, because a
-            // sandbox would have been deleted or be on another host.
+            // `a.txt`. Ignore an absolute path that exists locally. It cannot be in the task's
+            // sandbox, which is on another host or has been deleted.
             let name = text
                 .split_once("/box/")
                 .map(|(_, rest)| rest.trim_start_matches("here/"));
@@ -209,7 +210,8 @@ fn mentions(line: &str) -> Vec<Mention<'_>> {
     if reports_missing_file(line) {
         let quoted = line.split(QUOTES).skip(1);
         let between_colons = line.split(": ").map(str::trim);
-        // Skip the first part, which is the program's name unless the line has only one colon.
+        // In `cat: a.txt: No such file`, skip the program's name. In `a.txt: No such file`, which
+        // has only one colon, keep the first part.
         let between_colons = between_colons.skip(usize::from(line.matches(": ").count() > 1));
         let last = words.iter().rfind(|word| !word.is_empty()).copied();
         let before_colons = line

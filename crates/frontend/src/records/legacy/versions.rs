@@ -1,5 +1,6 @@
-//! Reads the records of release 0.4, which stored a single digest, or only a timestamp, for all
-//! inputs of a task.
+//! Reads the run records of release 0.4, so that a resume can tell whether a task's inputs have
+//! changed. For all inputs of a task together, that release stored only a timestamp or a single
+//! digest, the task's *version*.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fs::{self, Metadata};
@@ -53,6 +54,7 @@ impl OldVersions {
         entry: &TaskEntry,
     ) -> bool {
         let with_name = |name: String, digest: u64| (name.clone(), short_digest(&(name, digest)));
+        // With `None`, returns the digests of the shared inputs.
         let digests = |position| {
             versions
                 .sources(ensemble, position)

@@ -1,4 +1,7 @@
-//! Tests for reading job lists for scenarios.
+//! Tests for reading a scenario's job list from a table or from another system's log.
+//!
+//! "Accounting records" are the output of Slurm's `sacct`. They also have rows for the steps within
+//! a job, such as `1.batch`, which must be skipped. Every list here has the name `t`.
 
 use super::*;
 
@@ -81,6 +84,8 @@ fn errors_name_the_column_or_the_row() {
 
 #[test]
 fn logs_of_the_parallel_workloads_archive_are_read() {
+    // The relevant columns are 1 (job), 2 (submit time), 4 (run time), 7 (KiB per core), 8 (cores),
+    // 9 (time limit), 12 (user) and 14 (program). -1 means unknown.
     let text = "\
 ; Version: 2.2
 ; Computer: a cluster
@@ -165,6 +170,7 @@ fn accounting_records_may_have_other_columns() {
         error("JobName|Elapsed\na|1\nbatch|1\n"),
         InvalidJobs::UnknownSteps
     );
+    // This table is not from `sacct`, so `7.0` is not skipped as a step.
     assert_eq!(
         describe_jobs("JobID,run_time,User\n7.0,5,first\n"),
         ["1 jobs 1 0: 0+5"]
