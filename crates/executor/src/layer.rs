@@ -1,12 +1,15 @@
 //! Gives a task a writable view of large inputs without copying them.
 //!
-//! The inputs are hard-linked from the store into a directory next to the sandbox, called the
-//! layer. An overlay mount uses the layer as its lower directory and the sandbox as its upper
+//! A task runs in a sandbox directory, inside the directory of one of the worker's slots. The large
+//! inputs are hard-linked from the worker's file store into a directory next to the sandbox, called
+//! the *layer*. An overlay mount uses the layer as its lower directory and the sandbox as its upper
 //! directory, so the first write to an input copies it into the sandbox.
 //!
-//! A *tree* is an input directory that the worker has unpacked once for all its slots. Trees are
-//! additional lower directories. The mount exists only in the mount namespace of the slot's
-//! supervisor process, and disappears with that process.
+//! An input directory that the worker has unpacked once for all its slots is called a *tree*, and
+//! becomes an additional lower directory.
+//!
+//! The mount exists only in the mount namespace of the slot's supervisor, the process that starts
+//! the task. It disappears with that process.
 
 use std::ffi::{CStr, CString, OsStr};
 use std::io;

@@ -56,10 +56,10 @@ impl Size {
     }
 
     /// Returns the largest size that fits into both sizes.
-    // The resources use `a - (a - b)`, which equals `min(a, b)` because `minus` saturates at zero.
     #[must_use]
     pub fn min_each(self, other: Size) -> Size {
         Size {
+            // `a - (a - b)` equals `min(a, b)`, because `minus` saturates at zero.
             resources: self
                 .resources
                 .minus(&self.resources.minus(&other.resources)),
@@ -82,7 +82,7 @@ impl WaitingTasks {
     pub fn with_size(&self, size: Size) -> WaitingTasks {
         WaitingTasks {
             resources: size.resources,
-            // `span` is the time limit if the tasks have one. Otherwise it stays unchanged.
+            // `span` is either a time limit or an estimated run time. Only a limit is replaced.
             span: self.time_limit().map_or(self.span, |_| size.time),
             ..self.clone()
         }

@@ -12,16 +12,17 @@ use serde::{Deserialize, Serialize, Serializer};
 use crate::limits::NAME_BYTES_MAX;
 use crate::wire::bounded_decoder;
 
-/// Implements `Serialize` and `Deserialize` for a struct. Each of its fields must be listed.
+/// Implements `Serialize` and `Deserialize` for a struct. Each of its fields must be listed as
+/// `fixed`, `required` or `ignorable`. The tests below have examples.
 ///
 /// `fixed` fields must not change once released. A new field is `required` if a reader that dropped
 /// it would give a wrong result, and otherwise `ignorable`. The Rust field name is also the encoded
 /// name.
 ///
-/// `kinds: note_kinds of notes` is for a list of status messages (`Sentence` values), here the
-/// field `notes`. Each message has a text and a typed value, but `notes` encodes only the texts.
-/// This option sends the typed values ([`Kinds`](crate::reason::Kinds)) in an extra ignorable field
-/// named `note_kinds`, which JSON omits.
+/// # Options
+/// A status message (`Sentence`) has a text and a machine-readable kind, but encodes only its text.
+/// If the field `notes` is a list of such messages, `kinds: note_kinds of notes` also sends their
+/// [`Kinds`](crate::reason::Kinds), in an extra ignorable field `note_kinds`. JSON omits it.
 ///
 /// `field + [a, b] via module` encodes the three fields `field`, `a` and `b` as one fixed field.
 /// `module::join` combines them for encoding, and `module::split` returns a struct with the
@@ -107,10 +108,9 @@ macro_rules! tagged_fields {
 
                 #[inline]
                 fn visit_seq<A: SeqAccess<'de>>(self, mut parts: A) -> Result<$name, A::Error> {
-                    // The error for input that ends too early.
-                    let cut = || A::Error::invalid_length(0, &self);
+                    let truncated = || A::Error::invalid_length(0, &self);
                     $(
-                        let $fixed = parts.next_element()?.ok_or_else(cut)?;
+                        let $fixed = parts.next_element()?.ok_or_else(truncated)?;
                         $(
                             let split = $codec::split($fixed);
                             let ($fixed, $($joined),*) = (split.$fixed, $(split.$joined),*);
@@ -121,7 +121,7 @@ macro_rules! tagged_fields {
                         $($required: Default::default(),)*
                         $($ignorable: Default::default(),)*
                     };
-                    let fields: Vec<FieldRef<'de>> = parts.next_element()?.ok_or_else(cut)?;
+                    let fields: Vec<FieldRef<'de>> = parts.next_element()?.ok_or_else(truncated)?;
                     for field in fields {
                         match field.name {
                             $(stringify!($required) => value.$required = field.read::<_, A::Error>()?,)*
@@ -161,7 +161,7 @@ pub enum DecodeError {
 pub fn take<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<(T, &'de [u8]), DecodeError> {
     match bounded_decoder::take(bytes) {
         Ok((value, remaining)) => Ok((value, &bytes[bytes.len() - remaining..])),
-        Err(_) => Err(REFUSED
+        Err(_) => Err(UNKNOWN_FIELD
             .take()
             .map_or(DecodeError::Malformed, DecodeError::UnknownField)),
     }
@@ -267,7 +267,7 @@ impl<'de> FieldRef<'de> {
             return Ok(());
         }
         let name = self.name.escape_debug().take(NAME_BYTES_MAX);
-        REFUSED.set(Some(name.collect()));
+        UNKNOWN_FIELD.set(Some(name.collect()));
         Err(E::custom("an unknown field"))
     }
 }
@@ -303,7 +303,7 @@ pub fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 thread_local! {
     /// The unknown required field that made decoding fail. Kept here because postcard's errors
     /// carry no text.
-    static REFUSED: Cell<Option<String>> = const { Cell::new(None) };
+    static UNKNOWN_FIELD: Cell<Option<String>> = const { Cell::new(None) };
 }
 
 #[cfg(test)]

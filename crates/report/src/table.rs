@@ -52,7 +52,7 @@ impl Table {
             first_char.is_none_or(|character| character.is_ascii_digit() || character == '\u{2013}')
         };
         if cells().any(|cell| cell.chars().count() > PROSE_CHARS_MIN) {
-            ColumnKind::Words
+            ColumnKind::Prose
         } else if cells().all(is_number) {
             ColumnKind::Numbers
         } else {
@@ -105,7 +105,7 @@ impl Table {
 
     /// Returns the table for a terminal, indented below its caption.
     pub fn plain(&self) -> String {
-        let lines = self.align(|kind| kind == ColumnKind::Words);
+        let lines = self.align(|kind| kind == ColumnKind::Prose);
         let indented = lines.lines().map(|line| format!("  {line}\n"));
         format!("{}\n{}", self.caption, indented.collect::<String>())
     }
@@ -137,7 +137,7 @@ enum ColumnKind {
     Numbers,
     Names,
     /// Sentences or command lines, which may wrap.
-    Words,
+    Prose,
 }
 
 impl ColumnKind {
@@ -145,7 +145,7 @@ impl ColumnKind {
         match self {
             ColumnKind::Numbers => None,
             ColumnKind::Names => Some("text"),
-            ColumnKind::Words => Some("words"),
+            ColumnKind::Prose => Some("words"),
         }
     }
 }

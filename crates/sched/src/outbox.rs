@@ -1,7 +1,4 @@
 //! Batches the outgoing messages of one turn (an event loop iteration) into a few frames per link.
-//!
-//! `cut` splits a list into frame-sized batches. Its closure gives an item's size, so `|_| 0`
-//! limits only the number of items.
 
 use std::collections::BTreeMap;
 
@@ -185,6 +182,8 @@ impl Outbox {
     /// Sends the cancellations early, so that they precede this turn's assignments.
     pub fn flush_cancels<E, C>(&mut self, gates: Gates, out: &mut Vec<Output<E, C>>) {
         for ((link, master), attempts) in std::mem::take(&mut self.cancels) {
+            // `cut` splits a list into frame-sized batches. Its closure gives an item's size, so
+            // `|_| 0` limits only the number of items.
             for attempts in cut(attempts, |_| 0) {
                 out.push(send_after(
                     gates.assigned,

@@ -7,21 +7,26 @@ use muster_proto::{Span, Time};
 /// started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RunClock {
-    before: Span,
-    since: Time,
+    initial_run_time: Span,
+    started_at: Time,
 }
 
 impl RunClock {
-    /// Starts the clock of a running attempt that has already accumulated the run time `initial_run_time`.
+    /// Starts the clock of an attempt that has already run for `initial_run_time`.
     pub fn start(now: Time, initial_run_time: Span) -> RunClock {
         RunClock {
-            before: initial_run_time,
-            since: now,
+            initial_run_time,
+            started_at: now,
         }
     }
 
     /// Returns the run time, but at least one microsecond, because zero means "not started".
     pub fn read(self, now: Time) -> Span {
-        Span(self.before.0.saturating_add(now.since(self.since).0).max(1))
+        Span(
+            self.initial_run_time
+                .0
+                .saturating_add(now.since(self.started_at).0)
+                .max(1),
+        )
     }
 }

@@ -237,6 +237,8 @@ impl ServiceDefinition {
         if let Some(host) = self.other_host() {
             return Ok(ServiceLocation::Elsewhere(host.to_owned()));
         }
+        // `by` is `None` if the lock file cannot be read. The holder's `host` is set only if it
+        // differs from this host.
         match DirLock::acquire(&self.place) {
             Ok(_) | Err(LockError::Held { by: None }) => Ok(ServiceLocation::Stopped),
             Err(LockError::Held {
@@ -297,8 +299,8 @@ impl ServiceDefinition {
         if !self.place.join(FILE).exists() {
             std::process::exit(0);
         }
-        // Pass the lock to the service as standard input. The service's workers would inherit any
-        // other descriptor, and would then hold the lock after the service has exited.
+        // Pass the lock to the service as standard input. On any other descriptor, the lock would
+        // be inherited by the service's workers, and stay held after the service has exited.
         let input = match lock.duplicate() {
             Ok(file) => file,
             Err(error) => return DaemonError::System(error).into(),

@@ -49,8 +49,8 @@ impl CompareFunction {
         self.program.as_deref()
     }
 
-    /// Compares the pairs in a block. Returns the results in the format that [`parse_results`] parses, and
-    /// the first failure.
+    /// Compares the pairs in a block. Returns the encoded results (see [`parse_results`]) and the
+    /// first error message. A failed pair has no result, but does not stop the other pairs.
     pub fn compute(
         &self,
         block: &PairBlock,

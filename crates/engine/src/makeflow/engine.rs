@@ -59,7 +59,8 @@ pub struct Engine<'a> {
     pub failures: Failures,
     /// The number of unfinished rules submitted to workers.
     pub remote_job_count: usize,
-    /// For each rule, whether the rule was submitted to a master that runs as a separate process.
+    /// For each rule, whether it was submitted to a project (`--on`). A project's master is a
+    /// separate process, which outlives this run.
     pub is_submitted_to_project: Vec<bool>,
     /// A hash of the command and inputs of each submitted rule, by rule number. It is written to
     /// the log once the master has assigned the task's ID.
@@ -144,7 +145,8 @@ impl Engine<'_> {
         self.master_queue.is_none() || self.makeflow.rules[number as usize].is_local
     }
 
-    /// Returns the numbers of waiting, running, complete, failed and aborted rules.
+    /// Returns the numbers of waiting, running, complete, failed and aborted rules, for the log.
+    /// The last number is always 0.
     pub fn counts(&self) -> [usize; 5] {
         let [waiting, running, complete, failed] = self.schedule.counts();
         [waiting, running, complete, failed, 0]

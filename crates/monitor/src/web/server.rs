@@ -87,6 +87,8 @@ impl Server {
             .header("x-content-type-options", "nosniff");
         let (path, query) = (request.uri().path(), request.uri().query());
         let refusal = self.access.check(request.headers()).err();
+        // The link that `muster web` prints contains an access token, which is exchanged for a
+        // cookie here. An `Alien` request (wrong `Host` header, or cross-origin) gets no cookie.
         if self.access.has_token_in_query(query) && refusal != Some(AccessRefusal::Alien) {
             // Redirect, so that the token stays out of browser history and other servers' logs.
             let redirect = response

@@ -1,4 +1,4 @@
-//! A replica's network links: to and from other replicas, and from clients.
+//! A catalog replica's network links: to and from the other Raft replicas, and from clients.
 //!
 //! If two replicas dial each other at the same time, they keep the link dialled by the replica with
 //! the lower node id. A link that arrives much later always replaces the existing link, because a
@@ -193,8 +193,7 @@ impl ReplicaLinks {
             self.dials.remove(&node);
         }
         // The preferred link is the link dialled by the replica with the lower node id.
-        let is_preferred =
-            |new_link: &ReplicaLink| new_link.is_outgoing == (self.context.own_id < node);
+        let is_preferred = |link: &ReplicaLink| link.is_outgoing == (self.context.own_id < node);
         let existing = self.links.get(&node);
         if let Some(existing) = existing
             && is_preferred(&existing.link)
@@ -204,12 +203,11 @@ impl ReplicaLinks {
             new_link.link.close(CloseCode::Superseded);
             return InsertResult::Rejected;
         }
-        let since = now;
         match self.links.insert(
             node,
             ActiveLink {
                 link: new_link,
-                connected_at: since,
+                connected_at: now,
             },
         ) {
             Some(existing) => {
@@ -490,7 +488,7 @@ const SIMULTANEOUS_DIAL_WINDOW: Span = Span::secs(2);
 /// The time limit for the first frame.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum delay between dials. It is short so that a restarted replica can vote soon and writes
-/// resume within the promised 5 s.
+/// resume within 5 s (guarantee C2).
 const REDIAL_DELAY_MAX: Duration = Duration::from_millis(500);
 /// How long a peer gets to close a link itself.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);

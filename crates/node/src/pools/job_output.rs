@@ -66,8 +66,9 @@ pub(super) fn diagnose_start_failures(
             .iter()
             .rfind(|ended| ended.number == event.job)
             .map(|ended| &ended.job);
-        // A job needs a diagnosis if its worker never connected although the foreman was watching,
-        // the job was not cancelled, and no reason is known yet.
+        // A job needs a diagnosis if its worker never connected, the job was not cancelled, and no
+        // reason is known yet. An unobserved job ran while the foreman was unreachable, so its
+        // worker may have started without being noticed.
         let needs_diagnosis = |job: &&Job| {
             !job.has_connected
                 && !job.was_unobserved
@@ -139,8 +140,8 @@ pub(super) fn local_output(dir: &PoolDir, definition: &Definition, number: u64) 
     read_tail(&output_path(dir, definition, number), 0).unwrap_or_default()
 }
 
-/// Returns the tail of a job's output after the first `start` bytes, followed by PBS's own output
-/// file.
+/// Returns the tail of a job's output after the first `start` bytes. The batch system PBS writes a
+/// second output file, whose tail is appended.
 pub(super) fn local_output_after(
     dir: &PoolDir,
     definition: &Definition,

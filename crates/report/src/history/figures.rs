@@ -158,12 +158,13 @@ fn bucket_steps(history: &History) -> Steps {
 /// buckets.
 const SAMPLED_STEPS_MAX: u64 = 1_000;
 
-/// Draws the size of each pool (a group of workers that a foreman starts). Falls back to slots per
-/// site if any site reported no pools, as is the case with earlier releases.
+/// Draws the size of each pool (a group of workers that a foreman starts). If any site reported no
+/// pools, for example because it runs an earlier release, draws each site's task slots instead.
 fn workers_panel(history: &History, to_axis_time: impl Fn(u64) -> f64) -> Option<Panel> {
     let (pools, changes) = (&history.pools, &history.slots.changes);
     let end = to_axis_time(history.buckets.end_ms);
-    let sites: BTreeSet<&str> = pools
+    // A pool's label starts with its site and a slash.
+    let sites_with_pools: BTreeSet<&str> = pools
         .pools
         .iter()
         .filter_map(|(label, _)| label.split('/').next())
@@ -186,7 +187,7 @@ fn workers_panel(history: &History, to_axis_time: impl Fn(u64) -> f64) -> Option
         });
     let (y_title, series) = if changes
         .iter()
-        .all(|change| sites.contains(change.site.as_str()))
+        .all(|change| sites_with_pools.contains(change.site.as_str()))
     {
         ("workers", pool_series.collect())
     } else {

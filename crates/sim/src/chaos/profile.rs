@@ -143,8 +143,7 @@ impl Profile {
     }
 
     /// Returns a profile in which masters are often unreachable and many tasks wait for few
-    /// workers. Sites therefore spend a long time on their reserves (tasks that they may start
-    /// without the master).
+    /// workers. This exercises reserves, the tasks that a site may start without its master.
     fn absent_masters() -> Profile {
         use FaultKind::{Crash, CutLongRun, LongAbsence, Partition};
         Profile {
@@ -154,6 +153,7 @@ impl Profile {
             workers_max: 3,
             tasks_max: 80,
             allowed_faults: AllowedFaults {
+                // Listing a kind twice makes it more likely.
                 kinds: &[
                     LongAbsence,
                     LongAbsence,

@@ -1,8 +1,8 @@
 //! Reads one TOML table of a scenario, key by key.
 //!
 //! The caller requests each allowed key with its type and bounds. [`TableReader::finish`] then
-//! rejects any key that was not requested, and suggests the most similar known key. Overrides
-//! (`--set`) take precedence wherever their key is requested.
+//! rejects any key that was not requested, and suggests the most similar known key. An override
+//! from the command line, such as `--set link.latency=1ms`, replaces the value in the file.
 
 mod distributions;
 
@@ -432,7 +432,8 @@ impl<'r, 'd> TableReader<'r, 'd> {
         Ok(items)
     }
 
-    /// Reads the `known` keys that have a numeric value.
+    /// Reads those `known` keys that are present, as numbers. This is for `[claims]`, the table of
+    /// published results.
     pub fn numbers(
         &mut self,
         known: &[&'static str],
@@ -487,7 +488,8 @@ impl<'r, 'd> TableReader<'r, 'd> {
         }
     }
 
-    /// Returns the value from an override, or else from the file.
+    /// Returns the value from an override, or else from the file. The override `key=none` removes
+    /// the value.
     fn find_value(&mut self, key: &'static str, forms: OverrideForms) -> Option<FoundValue<'d>> {
         self.requested_keys.push(key);
         // `[claims]` holds published results to compare with. An override without a path, such as

@@ -1,9 +1,8 @@
 //! Simulates replication for the standby chaos tests: the primary's sender, and the standby process
-//! that mirrors the primary's journal and files.
+//! that mirrors the primary's journal and files. The standby's copy is called a *mirror*.
 //!
 //! The standby connects and says what it already has. The primary answers with `Start`, then sends
-//! a snapshot if necessary, and then each change as a `Step`. The standby's copy is called a
-//! mirror. A mutant is a deliberate bug that the tests must detect.
+//! a snapshot if necessary, and then each change as a `Step`.
 
 use std::collections::BTreeSet;
 
@@ -64,6 +63,7 @@ pub(super) struct StandbyProcess {
     /// The mirror's ID and the primary's epoch, from the `Start` message on this link. The epoch
     /// increases each time a primary starts.
     pub announced_mirror: Option<(MirrorId, Epoch)>,
+    /// Received records that are not yet in the journal on disk.
     pub unwritten: Vec<Record>,
     /// The number of messages received on this link, not counting signals such as heartbeats.
     items_received: u64,
@@ -122,6 +122,7 @@ impl World {
             }
             Stage::SendingChanges(cursor) => {
                 let mut steps = cursor.next_steps(backlog);
+                // A deliberate bug that the tests must detect: records overtake their files.
                 if self.mutant == Some(StandbyMutant::RecordBeforeFile) {
                     steps.sort_by_key(|step| matches!(step, Step::File(_)));
                 }
@@ -167,7 +168,7 @@ impl World {
         }));
     }
 
-    /// Commits a standby's pending records. The standby then reports its progress, or reconnects.
+    /// Writes a standby's received records to disk. It then reports its progress, or reconnects.
     /// To reconnect, the standby dials a random host, which is sometimes a replaced primary.
     pub fn tick_standby(&mut self, host: usize) -> Result<(), Finding> {
         let Host {
@@ -287,7 +288,8 @@ impl World {
         Ok(())
     }
 
-    /// Passes a catalog answer to a standby. The mutant falsely lists the standby as in sync.
+    /// Passes a catalog answer to a standby. The deliberate bug `PromoteStaleStandby` changes the
+    /// answer to say that this standby is in sync.
     pub fn answer_standby_call(
         &mut self,
         host: usize,

@@ -358,9 +358,8 @@ impl World {
                 self.hosts[host].paused_until = now + duration;
             }
             Fault::Cut(bits, duration) => {
-                // Each set bit selects a `(from, to)` pair of `DIRECTIONS`. In those pairs, 0 means
-                // the current primary, 1 the current standby and 3 the catalog. This array
-                // translates these numbers to hosts, so its index 2 is only padding.
+                // Each set bit cuts one of the `DIRECTIONS`, which are `(from, to)` pairs of
+                // indices into `ends`. No pair uses index 2.
                 let ends = [
                     self.host_of(Target::Primary),
                     self.host_of(Target::Standby),

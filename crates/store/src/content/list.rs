@@ -1,4 +1,7 @@
-//! Lists the files in a store, for the scan at worker startup.
+//! Lists the objects in a content store, for the scan at worker startup.
+//!
+//! An object is the contents of one file, identified by its digest. It is stored either as a
+//! separate file or, if it is small, packed with other objects into a *segment* file.
 
 use std::collections::BTreeMap;
 use std::fs::{self, ReadDir};
@@ -17,12 +20,12 @@ pub struct StoredFile {
     pub digest: Digest,
     /// Length in bytes.
     pub size: u64,
-    /// Modification time in nanoseconds since 1970, or 0 for a segment entry.
+    /// Modification time in nanoseconds since 1970, or 0 for an object in a segment.
     pub mtime_ns: i128,
 }
 
-/// Iterates over a store's objects: first those in their own files, then the small objects that are
-/// packed into segment files.
+/// Iterates over a store's objects: first the separate files, then the objects in segments. An
+/// object that is stored in both ways is listed once.
 #[derive(Debug)]
 pub struct Listing<'a> {
     store: &'a ContentStore,

@@ -1,4 +1,8 @@
 //! Tests for key and identity files: permissions, concurrent creation, damage and persistence.
+//!
+//! Each federation (a set of processes that trust each other) has one certificate authority.
+//! `authority.key` holds its private key and its certificate, and `authority.pem` holds only the
+//! certificate. `identity.pem` holds the credentials that the authority issued to one peer.
 
 use std::collections::BTreeSet;
 use std::fs::{self, Permissions};
@@ -52,11 +56,11 @@ fn same_secret_derives_the_same_authority() {
     let from_secret = |name: &str, secret: u8| {
         Authority::from_secret(&home.path().join(name), &[secret; 32]).unwrap()
     };
-    let (first, other) = (from_secret("one", 7), from_secret("other", 7));
-    assert_eq!(first.federation(), other.federation());
+    let (first, same_secret) = (from_secret("one", 7), from_secret("other", 7));
+    assert_eq!(first.federation(), same_secret.federation());
     let key =
         |authority: &Authority| super::credentials::public_key_of(&authority.certificate).unwrap();
-    assert_eq!(key(&first), key(&other));
+    assert_eq!(key(&first), key(&same_secret));
     assert_eq!(first.issue(&worker()).unwrap().peer(), &worker());
     assert_ne!(from_secret("third", 8).federation(), first.federation());
     assert_ne!(key(&from_secret("third", 8)), key(&first));

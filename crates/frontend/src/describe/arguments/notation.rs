@@ -1,5 +1,9 @@
 //! Reports an error or a warning where Muster would interpret a command differently from GNU
 //! parallel.
+//!
+//! A command takes each task's arguments through placeholders: `{}`, a position such as `{2}`, or
+//! the name of a table column, such as `{seed}`. Other braces stay in the command as text. If they
+//! may have been meant as a placeholder, the parser records a `Doubt`, which is judged here.
 
 use muster_proto::text::quantity::counted;
 
@@ -147,8 +151,6 @@ impl NotationChecker<'_> {
     /// values `a` and `b`, Muster expands `--in={}` to one word, and GNU parallel to two.
     fn check_several_values(&mut self, word: &PatternWord) {
         let pieces = &word.text.pieces;
-        // In a script, the shell splits that word, so both tools agree. The exception is `-N`
-        // (several list entries per task), where GNU parallel repeats the text: `--in=a --in=b`.
         let is_blank = |character: char| word.script.is_some() && character.is_whitespace();
         let is_inside_word = |index: usize| {
             let before = index.checked_sub(1).map(|index| &pieces[index]);
@@ -159,6 +161,8 @@ impl NotationChecker<'_> {
             )
         };
         let has_several_values = |index: &usize| matches!(&pieces[*index], Piece::Placeholder(placeholder) if placeholder.has_several_values());
+        // In a shell script, the shell splits `--in=a b`, so both tools agree. The exception is
+        // `-N` (several combinations per task), where GNU parallel writes `--in=a --in=b`.
         let needs_warning = (word.script.is_none() || self.sources.has_several_combinations())
             && (0..pieces.len())
                 .filter(has_several_values)

@@ -99,8 +99,8 @@ pub(super) fn finish<Run: Args + Into<SubmitArgs>>(
     })
 }
 
-/// Returns the newest task for each row of arguments that has not succeeded. A row has several
-/// tasks if it was retried. Returns `None` if some rows were never submitted.
+/// Returns the newest task of each row that has not succeeded, or `None` if some rows were never
+/// submitted. A row is one combination of arguments, and gets a new task with each retry.
 async fn latest_tasks(
     client: &Client,
     run: &UnfinishedRun,
@@ -133,8 +133,8 @@ async fn find_unsuccessful(
 }
 
 /// Prepares to repeat the recorded command. If it had `--after 3` and task 3 has since been retried
-/// as task 11, the new tasks wait for 11. Predecessors whose results a later run has produced are
-/// listed in `replaced`, and are not waited for.
+/// as task 11, the new tasks wait for 11. If instead a later run has already produced the results
+/// of task 3, the dependency counts as satisfied.
 fn prepare_replay(
     args: &RetryArgs,
     run: UnfinishedRun,

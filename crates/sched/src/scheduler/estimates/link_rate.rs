@@ -27,17 +27,15 @@ impl LinkRate {
     }
 
     pub fn finish(&mut self, now: Time, bytes: u64) {
-        // Old measurements fade with the link's busy time, not with the number of transfers. For
-        // example, ten transfers that end together fade them only once, because the first call gets
-        // all the busy time and the other nine get almost none.
         let new_busy_micros = self.busy_time(now).0;
-        // `finished.1` is the busy time recorded so far. If that is 100 s and this transfer adds 10
-        // s, the recorded bytes and time both shrink by a tenth. They never shrink by more than a
-        // quarter.
-        let decay = |sum: u64| sum - scale(sum, new_busy_micros, self.finished.1.0).min(sum / 4);
+        let (old_bytes, Span(old_micros)) = self.finished;
+        // The old sums decay in proportion to the new busy time, by at most a quarter. For example,
+        // adding 10 s to a recorded 100 s shrinks both sums by a tenth. Transfers that end together
+        // cause only one decay, because the first of them gets all the new busy time.
+        let decay = |sum: u64| sum - scale(sum, new_busy_micros, old_micros).min(sum / 4);
         self.finished = (
-            decay(self.finished.0).saturating_add(bytes),
-            Span(decay(self.finished.1.0)) + self.busy_time(now),
+            decay(old_bytes).saturating_add(bytes),
+            Span(decay(old_micros)) + self.busy_time(now),
         );
         self.pending_bytes = self.pending_bytes.saturating_sub(bytes);
         (self.busy_since, self.abandoned) = (now, Default::default());
@@ -61,7 +59,8 @@ impl LinkRate {
         };
     }
 
-    /// Whether nothing is known about the link, not even from an unfinished transfer.
+    /// Whether there is no basis for predicting a transfer of `bytes`: the link has carried too
+    /// little data, and has no pending or abandoned transfer.
     pub fn is_untried_for(&self, bytes: u64) -> bool {
         !self.is_measured_for(bytes) && self.pending_bytes == 0 && self.abandoned.0 == 0
     }
@@ -85,9 +84,9 @@ impl LinkRate {
             .max(file_bytes);
         // If 1 GB is still not delivered after 10 s, the link is no faster than 0.1 GB/s, whatever
         // was measured earlier.
-        let lower_bound = Span(scale(unfinished_time.0, bytes, unfinished_bytes));
+        let time_min = Span(scale(unfinished_time.0, bytes, unfinished_bytes));
         self.time_at_measured_rate(bytes, file_bytes)
-            .max(lower_bound)
+            .max(time_min)
             .min(TIME_MAX)
     }
 
