@@ -1,6 +1,7 @@
 //! Tests that a replaced master stops, and that the other processes follow its successor.
 //!
 //! A master's epoch goes up at each start, so an older copy of its state has a lower epoch.
+//! `owner.start(NAME, ARGUMENTS)` starts a daemon on the owner's host.
 
 use std::fs;
 use std::process::Command;
@@ -44,6 +45,7 @@ fn a_master_that_the_catalog_replaces_exits_and_does_not_start_again() {
     let refused = owner
         .run("master --project p --listen 127.0.0.1:0")
         .ended_with(1);
+    // MU0209 is the error "This master is replaced".
     assert!(refused.stderr.contains("MU0209"), "{refused:?}");
 }
 
@@ -88,6 +90,7 @@ fn foreman_switches_to_the_successor_and_stops_the_old_master() {
         copy_state(&owner, &mut master);
         master.start();
         let mut successor = owner.start("copy", "master --project p --state-dir copy --take-over");
+        // The successor now has an address. Stop it, so that the foreman first serves `master`.
         successor.stop();
         let _foreman = owner.start(
             "foreman",
@@ -174,13 +177,13 @@ fn replaced_master_cannot_reuse_its_take_over_flag() {
     let hosts = Hosts::new();
     let (owner, _catalog) = hosts.owner_with_catalog();
     copy_state(&owner, &mut owner.start_registered("p"));
-    let line = "master --project p --take-over --listen 127.0.0.1:0";
-    let mut first = owner.start("first", "master --project p --take-over");
+    let restart_command = "master --project p --take-over --listen 127.0.0.1:0";
+    let mut replaced = owner.start("first", "master --project p --take-over");
     until_true("the master replies", SOON, || owner.status("p").is_some());
-    let _second = owner.start("second", "master --project p --state-dir copy --take-over");
-    first.wait_for_failure();
+    let _successor = owner.start("second", "master --project p --state-dir copy --take-over");
+    replaced.wait_for_failure();
 
-    let refused = owner.run(line).ended_with(1);
+    let refused = owner.run(restart_command).ended_with(1);
 
     assert!(
         refused.stderr.contains("--take-over is ignored"),
@@ -193,7 +196,7 @@ fn replaced_master_cannot_reuse_its_take_over_flag() {
 fn master_exits_when_another_project_takes_its_name() {
     let hosts = Hosts::new();
     let (owner, catalog) = hosts.owner_with_catalog();
-    let mut first = owner.start_registered("p");
+    let mut replaced = owner.start_registered("p");
     // The catalog tells apart two projects with the same name only after it has switched to its
     // newer command format.
     until_true("names are bound to projects", SOON, || {
@@ -202,5 +205,9 @@ fn master_exits_when_another_project_takes_its_name() {
 
     let _other = owner.start("other", "master --project p --state-dir other --take-over");
 
-    assert!(first.wait_for_failure().contains("this master is replaced"));
+    assert!(
+        replaced
+            .wait_for_failure()
+            .contains("this master is replaced")
+    );
 }

@@ -38,6 +38,7 @@ fn scenario_error_is_one_line_with_a_line_number() {
             result.stderr
         );
     }
+    // The error for a misspelt built-in scenario shows the correct name.
     let result = fixture.run("sim run folding-at-wrok", SOON);
     assert_eq!(result.code, Some(2));
     assert!(

@@ -1,6 +1,6 @@
 //! The fork server's main loop. The fork server is a small helper process of the worker. It forks
-//! one supervisor process per slot to run tasks, and probes which kind of namespace (the
-//! confinement) the system allows for supervisors.
+//! one supervisor process per slot to run tasks. It also finds out which *confinement* the system
+//! allows for supervisors: a mount namespace, a user namespace, or no namespace (`Subreaper`).
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -46,8 +46,8 @@ pub(super) struct StartSupervisor {
     pub cache_bytes_max: u64,
 }
 
-/// The maximum length of an encoded [`StartSupervisor`]: five times `PATH_MAX`, plus the other
-/// fields.
+/// The maximum length of an encoded [`StartSupervisor`]: `PATH_MAX` for each of its five paths,
+/// plus the other fields.
 pub(super) const REQUEST_BYTES_MAX: usize = 21_000;
 
 /// Runs the fork server. Standard input must be a socket connected to the worker. The process exits
@@ -77,7 +77,7 @@ impl Supervisor {
     /// because the fork server may itself be killed halfway through. The supervisor is then still
     /// alive, and can kill the remaining processes.
     fn kill(&self) {
-        // Stop the supervisor first, so that it neither records the task as failed nor starts the
+        // Pause the supervisor first, so that it neither records the task as failed nor starts the
         // next task. Errors are ignored, because the supervisor may have exited already. Any
         // process missed here is reparented to the fork server, which kills it later.
         let _ = rustix::process::kill_process(self.pid, Signal::STOP);
@@ -108,7 +108,7 @@ struct ForkServerLoop {
 impl ForkServerLoop {
     fn new() -> io::Result<Self> {
         // The fork server must outlive the worker, because it kills the worker's tasks when the
-        // socket closes. Request SIGCONT on the worker's death, in case the fork server is stopped
+        // socket closes. Request SIGCONT on the worker's death, in case the fork server is paused
         // at that moment.
         rustix::process::set_parent_process_death_signal(Some(Signal::CONT))?;
         sys::ensure_own_proc()?;
@@ -165,6 +165,7 @@ impl ForkServerLoop {
                 .zip(&ready[1..])
                 .filter(|(_, has_exited)| **has_exited)
             {
+                // The supervisor has exited, but its task's processes may still be running.
                 self.kill_supervisor(slot)?;
             }
             if ready[0] {

@@ -2,12 +2,14 @@
 //!
 //! [`Pool::plan`] starts from the waiting tasks:
 //!
-//! 1. `subtract_covered_tasks` subtracts what queued jobs and idle workers will take, so that no task gets two jobs.
+//! 1. `subtract_covered_tasks` subtracts what queued jobs and idle workers will take, so that no
+//!    task gets two jobs.
 //! 2. `retire_jobs` stops giving tasks to workers that must be replaced. Their job is *drained*
-//!    once its tasks have finished. `cancel_jobs` cancels the jobs that are drained, queued for too
-//!    long, unable to run tasks, or no longer needed.
-//! 3. `submit_jobs` adds jobs for the remaining tasks, and then for the pool's minimum.
-//! 4. `is_list_due` decides whether to ask the batch system for its jobs.
+//!    once its tasks have finished.
+//! 3. `cancel_jobs` cancels the jobs that are drained, queued for too long, unable to run tasks, or
+//!    no longer needed.
+//! 4. `submit_jobs` adds jobs for the remaining tasks, and then for the pool's minimum.
+//! 5. `is_list_due` decides whether to ask the batch system for a listing of the jobs.
 //!
 //! This module performs no IO. The caller saves the pool, and then runs the commands.
 
@@ -61,7 +63,8 @@ impl Pool {
         }
         self.retire_jobs(now, definition, &waiting);
         self.cancel_jobs(now, definition, &mut plan);
-        // Submit nothing during the back-off (`hold`) that follows a refused submission.
+        // Submit nothing during the back-off (`hold`) that follows a refused submission, or if the
+        // site's budget is spent.
         if definition.desired == Desired::Running && !self.hold.is_blocking(now) && !self.is_spent {
             self.submit_jobs(now, definition, waiting, queued_max, &mut plan);
         }
@@ -72,7 +75,9 @@ impl Pool {
         plan
     }
 
-    /// Subtracts from `waiting` the tasks that this pool's pending and idle workers can run.
+    /// Subtracts from `waiting` the tasks that this pool's pending and idle workers can run. A
+    /// worker is pending until `SETTLE_MS` after it has connected.
+    ///
     /// Returns the numbers of the unneeded jobs: queued or never used jobs for which no task is
     /// left.
     pub fn subtract_covered_tasks(
@@ -118,7 +123,7 @@ impl Pool {
         let mut late_reason = None;
         // Go from newest to oldest, so that the jobs that have queued longest are the ones kept.
         for (number, job) in self.jobs.iter_mut().rev() {
-            let is_unneeded = job.is_queued() && job.is_surplus(now);
+            let is_surplus = job.is_queued() && job.is_surplus(now);
             let is_late = job.queued_for_ms(now) > Some(definition.queue_time_ms);
             let should_cancel = match definition.desired {
                 Desired::Removed => true,
@@ -133,7 +138,7 @@ impl Pool {
                     is_late
                         || job.is_drained(now)
                         || job.is_useless(now, definition)
-                        || is_unneeded && jobs_above_minimum > 0 && !job.stays_when_idle
+                        || is_surplus && jobs_above_minimum > 0 && !job.stays_when_idle
                 }
             };
             // Cancel only if a listing has confirmed that the id still belongs to this job. For SSH
@@ -177,8 +182,8 @@ impl Pool {
     ) {
         // Submit nothing while an earlier submission's result is unknown, because the new job could
         // duplicate it.
-        let has_hosts = definition.system.hosts().is_some();
-        if !has_hosts && self.jobs.values().any(|job| job.id.is_none())
+        let is_ssh_or_local = definition.system.hosts().is_some();
+        if !is_ssh_or_local && self.jobs.values().any(|job| job.id.is_none())
             || self.awaits_time_limit(now, definition)
         {
             return;
@@ -338,9 +343,9 @@ impl Pool {
 
     fn is_list_due(&self, now: WallMs, definition: &Definition) -> bool {
         let default_interval = definition.system.list_interval_ms();
+        // List more often while a job's state is uncertain. Do the same if a job is due for
+        // cancellation, because a listing must show the job first.
         let is_uncertain = self.jobs.values().any(|job| {
-            // This includes jobs that are due for cancellation, because a listing must show a job
-            // before it is cancelled.
             job.id.is_none()
                 || job.missing > 0
                 || job.cancelled_ms.is_some()
@@ -379,11 +384,11 @@ impl Definition {
 }
 
 impl Job {
-    /// Returns whether no task has needed this job for a while. The delay keeps a short gap between
-    /// two batches of tasks from costing the job its place in the queue.
+    /// Returns whether this job has been unneeded for `SURPLUS_AFTER_MS`. Without this delay, the
+    /// job would lose its place in the queue in a short gap between two batches of tasks.
     pub(crate) fn is_surplus(&self, now: WallMs) -> bool {
         self.unneeded_ms
-            .is_some_and(|since| now.saturating_sub(since) >= UNNEEDED_MS)
+            .is_some_and(|since| now.saturating_sub(since) >= SURPLUS_AFTER_MS)
     }
 
     /// Returns whether this job will run no more tasks but will not exit by itself.
@@ -408,7 +413,8 @@ impl Job {
 }
 
 /// Subtracts from `groups` as many tasks as one worker can run at once, and returns their number.
-/// Each group is paired with the worker limits predicted for it.
+/// Each group is paired with the worker limits predicted for it. `counted` stands for custom
+/// resources, such as licences.
 fn fill_worker(groups: &mut [(&mut WaitingTasks, WorkerLimits)]) -> u64 {
     let (mut used, mut used_counted, mut taken) = (Resources::default(), Counted::NONE, 0);
     for (tasks, worker) in groups {
@@ -450,7 +456,7 @@ pub(crate) const SETTLE_MS: u64 = 5_000;
 /// bad node.
 const CONNECT_FAILURES_MAX: usize = 2;
 /// How long an unused job is kept after no task needs it any more.
-const UNNEEDED_MS: u64 = 20_000;
+const SURPLUS_AFTER_MS: u64 = 20_000;
 /// How long a cancelled job may take to exit before it is killed.
 const CANCEL_GRACE_MS: u64 = 60_000;
 /// Interval between listings while a job's state is uncertain.

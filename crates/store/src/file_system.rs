@@ -15,7 +15,7 @@ use crate::publish::{Durability, flush};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileSystem {
     pub kind: FileSystemKind,
-    /// Whether the file system may have a quota that `statvfs` does not show.
+    /// Whether the file system may have a quota that the free space from `statvfs` does not show.
     may_hide_quota: bool,
 }
 
@@ -49,7 +49,8 @@ impl FileSystem {
             kind: known.map_or(fallback_kind, |(_, kind)| *kind),
             may_hide_quota: true,
         };
-        if !file_system.is_remote() && !WITH_HIDDEN_QUOTAS.contains(&magic) {
+        // Assume a quota unless the mount options can rule it out.
+        if !file_system.is_remote() && !WITHOUT_QUOTA_OPTIONS.contains(&magic) {
             let device = rustix::fs::fstat(&file)?.st_dev;
             let device = format!(
                 "{}:{}",
@@ -181,7 +182,7 @@ const LOCAL_DISKS: [u32; 8] = [
 ];
 
 /// ZFS and Btrfs, whose quotas do not appear in the mount options.
-const WITH_HIDDEN_QUOTAS: [u32; 2] = [0x2fc1_2fc1, 0x9123_683e];
+const WITHOUT_QUOTA_OPTIONS: [u32; 2] = [0x2fc1_2fc1, 0x9123_683e];
 
 /// With this many free bytes and inodes, no probe write is needed.
 const PLENTY_BYTES: u64 = 16 << 20;

@@ -119,7 +119,7 @@ impl PoolOptions {
         system: BatchSystem,
         keys: &Path,
     ) -> Result<Definition, CommandError> {
-        let host_count = system.hosts().map(|host_count| host_count.len() as u32);
+        let host_count = system.hosts().map(|hosts| hosts.len() as u32);
         // The pool's id is the low 24 bits of the current time, in hexadecimal.
         let defaults = Definition::new(name, &format!("{:06x}", wall_ms() & 0xff_ffff), system);
         let to_ms = |span: Span| span.0 / 1_000;

@@ -115,6 +115,7 @@ fn sandbox_contents_and_permissions_are_reset_between_tasks() {
         "rmdir ../box",
         "rm -r ../box; mkdir -p ../box/a/b",
         "rm -r ../box; touch ../box",
+        // A tree that is about 1,000 directories deep.
         "p=x; for i in 1 2 3 4 5 6 7 8 9 0; do p=$p/$p; mkdir -p $p 2>/dev/null; done",
     ] {
         assert!(
@@ -181,6 +182,7 @@ fn modified_input_is_not_given_to_other_tasks() {
         };
         let finished = supervisor.run(&run);
         assert_eq!(finished.reason, ExitReason::Exited(0), "{script}");
+        // Only `large` is a hard link into the store, so the write to `small` does no harm.
         assert!(world.store.contains(small.file.digest).is_some());
         assert_eq!(finished.corrupted_inputs, [large.file.digest], "{script}");
         let is_in_store = || world.store.contains(large.file.digest).is_some();
@@ -223,7 +225,7 @@ fn a_private_copy_is_reused_until_a_task_changes_it() {
     let contents = "0123456789abcdef".repeat(8 << 10);
     let mut run = sh("");
     // Runs `script` with the input `large`, and returns the inode that the task saw.
-    let mut inode = |script: &str| {
+    let mut run_script = |script: &str| {
         run.argv = sh(&format!("stat -c %i large; tail -c 4 large; {script}")).argv;
         run.inputs = vec![world.input("large", &contents)];
         let finished = supervisor.run(&run);
@@ -243,9 +245,9 @@ fn a_private_copy_is_reused_until_a_task_changes_it() {
     }
     // Overwrite the input once, so that the slot gives later tasks a private copy instead of a link
     // to the store.
-    inode("printf x >> large");
-    let first_inode = inode("");
-    assert_eq!(inode(""), first_inode, "an unchanged copy is reused");
+    run_script("printf x >> large");
+    let first_inode = run_script("");
+    assert_eq!(run_script(""), first_inode, "an unchanged copy is reused");
     for modification in [
         "printf x | dd of=large conv=notrunc status=none",
         "truncate -s 3 large",
@@ -255,10 +257,10 @@ fn a_private_copy_is_reused_until_a_task_changes_it() {
         "ln large twin",
         "rm large",
     ] {
-        inode(modification);
-        // Expect a fresh copy, with 2 hard links and mode 644. Comparing inode numbers would not
-        // work, because a new copy may reuse the old number.
-        inode("[ $(stat -c %h%a large) = 2644 ]");
+        run_script(modification);
+        // Expect a fresh copy, with mode 644 and 2 hard links (in the sandbox and in `../copies`).
+        // Comparing inode numbers would not work, because a new copy may reuse the old number.
+        run_script("[ $(stat -c %h%a large) = 2644 ]");
     }
     world.close();
 }
@@ -270,6 +272,7 @@ fn a_slot_keeps_only_the_private_copies_that_several_runs_have_used() {
     let mut count_copies = |input: u8| {
         let mut run = sh("ls ../copies | wc -l");
         let mut file = world.input("large", &input.to_string().repeat(128 << 10));
+        // An input with its own mode and modification time needs a private copy.
         file.kind = InputKind::File(muster_proto::task::FileAttributes {
             mode: 0o644,
             modified_ns: 1,

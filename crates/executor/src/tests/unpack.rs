@@ -190,9 +190,10 @@ fn symlinks_may_point_outside_but_are_never_written_through() {
             ),
         ];
         for (number, (builder, fault)) in cases.into_iter().enumerate() {
-            // Enter the unpacked archive. An environment is found through the first entry of
-            // `PATH`.
+            // Enter the unpacked archive, which is `e` or the environment at the front of `PATH`.
+            // Reading through its links must work.
             let script = "cd e || cd ${PATH%%/bin:*}; ./sh -c 'grep protected d/file'";
+            // Declaring outputs below the link `d` must not change anything outside either.
             let mut run = with_outputs(
                 sh(script),
                 &["e/d/new/out", "e/d/sub/new/out", "e/d/file", "e/d/*", "e"],
@@ -370,6 +371,7 @@ fn archive_counts_towards_file_limit_but_not_disk_quota() {
     let many = (0..600).fold(RawArchive::new(), |builder, n| {
         builder.file(&format!("f{n}"), "")
     });
+    // A header that claims an enormous file, with no contents after it.
     let mut huge_size_header = Header::new_gnu();
     huge_size_header.as_mut_bytes()[..3].copy_from_slice(b"lie");
     huge_size_header.set_entry_type(EntryType::Regular);
@@ -383,16 +385,19 @@ fn archive_counts_towards_file_limit_but_not_disk_quota() {
         run.inputs = vec![archive(&world, "dir", contents)];
         supervisor.run(&run).reason
     };
+    // The 8 MiB of input do not count against the quota of 1 MiB.
     assert_eq!(run_with_archive(&gzipped(&large)), ExitReason::Exited(0));
-    let (many, huge_size_header) = (
+    let (many_files_result, huge_size_result) = (
         run_with_archive(&many.finish()),
         run_with_archive(huge_size_header.as_bytes()),
     );
     let resource = Resource::Files;
-    assert!(matches!(many, ExitReason::Exhausted { resource: found, .. } if found == resource));
     assert!(
-        matches!(huge_size_header, ExitReason::BadArchive { .. }),
-        "{huge_size_header:?}"
+        matches!(many_files_result, ExitReason::Exhausted { resource: found, .. } if found == resource)
+    );
+    assert!(
+        matches!(huge_size_result, ExitReason::BadArchive { .. }),
+        "{huge_size_result:?}"
     );
     assert_eq!(supervisor.sh("ls -A").stdout, CapturedStream::default());
     world.close();

@@ -4,9 +4,12 @@
 //! For example, `assign(master, MASTER, 1, &[first(3)], &[9])` assigns task 3, which reads file 9,
 //! in epoch 1. The epoch rises each time the master starts.
 //!
-//! An *inventory* lists the attempts that a child holds, and is *settled* once it is known to be
-//! complete. The *spool* is the foreman's durable store of results. A restarted foreman waits up to
-//! `SETTLE` for the inventory of each worker that its journal marks as `Leased` and not `Cleared`.
+//! On connecting, a worker or foreman sends its parent an *inventory* of the attempts that it
+//! holds. The inventory is *settled* once it is known to be complete, as with `list_held`.
+//!
+//! The foreman's journal, the *spool*, stores results. It also records that a worker may hold
+//! attempts (`Leased`), or no longer holds any (`Cleared`). After a restart, the foreman waits up
+//! to `SETTLE` for the inventory of each worker that may hold attempts.
 
 use muster_foreman::{ForemanInput, SpoolEvent};
 use muster_proto::limits::{SETTLE, WORKER_GRACE};
@@ -174,6 +177,7 @@ fn a_result_is_acknowledged_and_reported_only_after_it_is_durable() {
             matches!(frame, Frame::Ack(_) | Frame::Reports(_)),
             "{link}: {frame:?}"
         );
+        // The frame is held back until the latest journal record, the result, is on disk.
         assert_eq!(*gate_lsn, harness.lsn());
     }
     harness.acknowledge(master, MASTER, &[first(1)]);
@@ -318,6 +322,7 @@ fn an_expired_worker_that_came_back_with_work_is_awaited_again() {
             .filter(|event| **event == leased)
             .count()
     };
+    // w1 was cleared when it expired, so its return with an attempt needs a new `Leased` record.
     assert_eq!(leased_records(&harness), 1);
     let worker = harness.connect(&peer(Role::Worker, "w1"), Relation::Child);
     harness.list_held(worker, &[first(1)]);
@@ -330,6 +335,7 @@ fn a_connected_worker_with_a_late_inventory_is_awaited_after_the_next_start() {
     harness.assign(master, MASTER, 1, &[first(1)], &[]);
     let mut harness = harness.restart();
     let worker = harness.connect(&peer(Role::Worker, "w1"), Relation::Child);
+    // The inventory is not settled, and stays so beyond the timeout.
     harness.send_inventory(worker, &[first(1)], false);
     harness.advance(SETTLE);
     let cleared = SpoolEvent::Cleared(peer(Role::Worker, "w1"));
@@ -400,6 +406,7 @@ fn a_task_can_be_cancelled_in_every_stage() {
     harness.assign(master, MASTER, 1, &[first(3)], &[9]);
     harness.finish(worker, first(2), &[5]);
     harness.take_frames(worker);
+    // Task 1 is running, task 2's output is being fetched, and task 3 waits for its input.
     harness.cancel(master, MASTER, &[first(1), first(2), first(3)]);
     let mut cancelled = summarize(&harness.take_frames(worker)).cancelled;
     cancelled.sort_unstable();
@@ -429,6 +436,7 @@ fn a_stopped_attempt_is_reported_by_the_node_that_runs_it() {
     };
     harness.receive(master, stop);
     harness.tick();
+    // Only task 1 has reached the worker. The foreman itself returns the other two.
     let attempts = vec![first(1)];
     let forwarded = Frame::from(Stop {
         master: MASTER,
@@ -599,6 +607,7 @@ fn a_foreman_refuses_results_of_unknown_masters() {
     let (mut harness, master, worker) = site(1);
     harness.assign(master, MASTER, 1, &[first(1)], &[]);
     harness.disconnect(worker);
+    // Replace the foreman by one with an empty journal, which has had no task from `MASTER`.
     let mut harness = Harness::new();
     let master = harness.connect_parent("m1");
     let worker = harness.add_worker("w1", 1);
@@ -627,6 +636,7 @@ fn a_retained_output_stays_until_its_master_frees_it() {
         harness.receive(link, RetainFiles { master, files });
     };
     send_retention(&mut harness, master, Retention::Kept);
+    // Repeating the request must change nothing.
     send_retention(&mut harness, master, Retention::Kept);
     harness.acknowledge(master, MASTER, &[first(1)]);
     assert!(
@@ -660,6 +670,7 @@ fn a_retained_output_stays_until_its_master_frees_it() {
 #[test]
 fn site_file_is_retained_for_the_requesting_master() {
     let (mut harness, master, worker) = site(1);
+    // A request for a file in the site's data directories. `ask` is the request's ID.
     let find = |master| FindData {
         ask: 7,
         master,
@@ -683,6 +694,7 @@ fn site_file_is_retained_for_the_requesting_master() {
     let reply = harness.take_gated_frames(master).pop();
     let reply = reply.expect("a reply");
     assert_eq!(reply, (FoundData { ask: 7, found }.into(), harness.lsn()));
+    // `restart` checks that the journal reproduces the state, including the retained file.
     harness.restart();
 }
 
@@ -702,6 +714,7 @@ fn only_people_whom_the_site_serves_read_its_data() {
             path: RelPath::new("genomes/x").expect("a path"),
             person: Some(person.to_owned()),
         };
+        // Encode and decode the request, to check that `person` survives the wire format.
         let mut bytes = Vec::new();
         Frame::from(find).encode(&mut bytes);
         let (head, payload) = bytes.split_first_chunk().expect("a header");

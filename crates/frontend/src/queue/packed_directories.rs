@@ -28,17 +28,17 @@ struct CachedDirectory {
     archives: Vec<CachedArchive>,
 }
 
-/// An archive, with a digest of its entries' metadata from before it was written.
+/// An archive, and the stamp that shows whether it is still up to date.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CachedArchive {
-    /// `None` if an entry had only just changed, because another write in the same clock tick would
-    /// go unnoticed.
+    /// A digest of the entries' metadata, taken before the archive was written. `None` if a file
+    /// had only just changed, because another write in the same clock tick would go unnoticed.
     pub stamp: Option<blake3::Hash>,
     pub file: FileRef,
 }
 
 impl PackedDirectories {
-    /// Removes a directory, and returns its archives.
+    /// Removes a directory from the cache, and returns its archives.
     pub fn take(&mut self, path: &Path) -> Vec<CachedArchive> {
         let index = self
             .directories

@@ -1,4 +1,5 @@
-//! Counts and warnings about the *kept* tasks, which a resume does not run again.
+//! Counts and warnings about *kept* tasks. When a user resumes an earlier command, for example with
+//! `--resume`, these tasks keep their earlier results instead of running again.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -19,7 +20,7 @@ use crate::records::dirs;
 pub struct KeptTasks {
     /// Number of kept tasks that had failed.
     pub failed: u64,
-    /// Number of successful tasks with an input that has changed.
+    /// Number of successful tasks that read an older version of an input.
     pub with_older_input: u64,
     /// The first input that was found to have changed.
     pub changed_input: Option<String>,
@@ -30,7 +31,7 @@ pub struct KeptTasks {
     pub uncompared: u64,
     /// Number of successful tasks that an interrupted run was going to repeat.
     pub unrepeated: u64,
-    /// The run that was going to repeat the `unrepeated` tasks.
+    /// The number of the run that was going to repeat the `unrepeated` tasks.
     pub interrupted_run: u64,
     /// Whether an output in site storage cannot be recomputed, because another program has changed
     /// the file.
@@ -39,12 +40,13 @@ pub struct KeptTasks {
     pub edited: BTreeSet<String>,
     /// Edited outputs that will be overwritten, because their tasks run again.
     pub overwritten: BTreeSet<String>,
-    /// Files that changed while `--in-place` tasks ran, and that may be inputs.
+    /// Files that changed while `--in-place` tasks ran, so that it is unclear whether they are
+    /// inputs or outputs.
     pub unclear: BTreeSet<String>,
     /// Directories in the command that are too large to compare.
     pub too_large: BTreeSet<String>,
     /// Files in the directory of `--in-place` tasks that have changed, but that the command does
-    /// not mention.
+    /// not name.
     pub unnamed: UnnamedChanges,
     /// Warnings about sites and masters.
     pub warnings: Vec<String>,
@@ -65,8 +67,8 @@ impl KeptTasks {
         )
     }
 
-    /// Copies the edited outputs whose tasks are about to run again, and returns a warning that says
-    /// where the copies are.
+    /// Saves copies of the edited outputs that are about to be overwritten. Returns a warning that
+    /// says where the copies are.
     ///
     /// # Errors
     /// Fails if a file cannot be copied. No file has been overwritten at that point.

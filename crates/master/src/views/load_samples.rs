@@ -25,7 +25,7 @@ pub(crate) struct ProjectActivity {
     debounce: Debounce,
     /// The numbers of submitted, finished and leased tasks at the last tick.
     last_task_counts: (u64, u64, u64),
-    /// The number of tasks running at each site since `measured_at`.
+    /// The number of tasks that were running at each site at `measured_at`.
     running_by_site: BTreeMap<String, u64>,
     measured_at: Time,
     /// The current sample, with its start and end times.
@@ -68,8 +68,7 @@ impl ProjectActivity {
         if std::mem::replace(&mut self.last_task_counts, counts) != counts {
             self.debounce.note_change(now);
         }
-        // A sample is complete once its end time (the third field) has passed.
-        let is_complete = |sample: &(LoadSample, Time, Time)| sample.2 <= now;
+        let is_complete = |(_, _, end): &(LoadSample, Time, Time)| *end <= now;
         if !self.debounce.take_due(now) && !self.sample.as_ref().is_some_and(is_complete) {
             return None;
         }
@@ -115,6 +114,7 @@ impl ProjectActivity {
         let interval = Span(busy_time.0 / SAMPLES_PER_BUSY_TIME).clamp(INTERVAL_MIN, INTERVAL_MAX);
         let (sample, begin, end) =
             (self.sample).get_or_insert_with(|| (LoadSample::default(), now, now + interval));
+        // End the sample earlier if the interval has shrunk, because the project has become idle.
         *end = (*end).min(*begin + interval);
         // A `Span` counts microseconds.
         let elapsed_ms = now.since(self.measured_at).0 / 1_000;

@@ -73,8 +73,8 @@ pub fn foreman(args: &ForemanArgs) -> Result<(), CommandError> {
     if args.projects.is_some() && discovery.is_none() && parents.is_empty() {
         return Err(NoCatalog.into());
     }
-    // Also dial the masters from the invitation token, because they may not be registered in a
-    // catalog.
+    // If no option says where to get work, dial the masters from the invitation token with which
+    // this host joined. They may not be registered in a catalog.
     if parents.is_empty() && !args.discovery.is_given() && args.projects.is_none() {
         parents = args.daemon.joined_parent_addresses()?;
     }
@@ -82,7 +82,8 @@ pub fn foreman(args: &ForemanArgs) -> Result<(), CommandError> {
         let option = "--parent ADDR:PORT";
         return Err(NoParent { option }.into());
     }
-    // Enable discovery even without a catalog, because a parent may announce a catalog later.
+    // Enable discovery even without a catalog, because a parent may announce a catalog later. The
+    // exception is an embedded foreman, which a command has started only for its own use.
     let discovery = discovery
         .or_else(|| (!args.daemon.is_embedded()).then(|| args.discovery.without_catalog()));
     let state_dir = match &args.daemon.state_dir {

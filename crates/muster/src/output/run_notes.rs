@@ -66,7 +66,8 @@ pub fn warn_of_late_option<Options: clap::Args>(spec: &EnsembleSpec) -> Option<S
     ))
 }
 
-/// Returns a warning if a remote shell command uses a local variable that is not passed to tasks.
+/// Returns a warning if a shell command for remote workers uses an environment variable that is set
+/// here, but is not passed to the tasks.
 pub fn warn_of_variables(spec: &EnsembleSpec, ensemble: &Ensemble) -> Option<String> {
     // Each host or task sets its own values for these variables.
     const PER_HOST_VARIABLES: &str =

@@ -358,8 +358,8 @@ impl Replica {
             }
             CatalogLinkEvent::ClientLinkLost { client } => {
                 let requests = self.clients.remove(&client).map(|client| client.requests);
-                for request in requests.into_iter().flatten() {
-                    self.cancel_request(Some(request.1));
+                for (_, request) in requests.into_iter().flatten() {
+                    self.cancel_request(Some(request));
                 }
             }
         }
@@ -528,7 +528,7 @@ impl Replica {
 
 /// Interval between round-trip time measurements.
 const MEASURE_INTERVAL: Span = Span::secs(2);
-/// Maximum number of connected clients. It matches the catalog's limit on names.
+/// Maximum number of connected clients. It matches the catalog's limit on registered names.
 const CLIENTS_MAX: usize = 16_384;
 /// Maximum number of pending requests per client.
 const REQUESTS_PER_CLIENT_MAX: usize = 2_048;

@@ -4,7 +4,7 @@
 use crate::path::{HERE, RelPath};
 use crate::task::{FileAttributes, FileRef, InputFile, InputKind, OutputLocation};
 
-/// A returned output, whose file is kept in a store.
+/// A returned output. Its contents are normally kept in a content-addressed store.
 ///
 /// The encoded form, [`crate::legacy::outputs::OutputEntry`], cannot represent every combination of
 /// fields, so two rules apply. For an archive, `location` must be `Master` and `attributes` must be
@@ -26,9 +26,9 @@ pub struct ReturnedFile {
     /// `data`. The user already has the file, but later tasks that read `data` need the master's
     /// copy.
     pub is_unchanged: bool,
-    /// Set if the worker bypassed the store and wrote the file into a directory that it shares with
-    /// the user's client. The number identifies the file there. These outputs always have
-    /// attributes.
+    /// Set if the worker bypassed the store and wrote the file directly into a directory that it
+    /// shares with the user's client. The number identifies the file there. These outputs always
+    /// have attributes.
     pub direct_number: Option<std::num::NonZeroU64>,
 }
 

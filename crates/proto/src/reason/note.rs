@@ -2,6 +2,9 @@
 //!
 //! A child is a worker or foreman below the sender. A pool starts workers as batch jobs or over
 //! ssh. An in-place task runs in the user's own directory instead of a sandbox.
+//!
+//! A note is sent as a `Sentence`. That is either the typed `Note`, or only its text if the sender
+//! runs a different release.
 
 use std::mem::discriminant;
 
@@ -86,7 +89,7 @@ pub enum NoteKind {
     },
     /// The site is outside its opening hours.
     SiteClosed { contact: Option<String> },
-    /// The share of a site that `project` uses, and the share that it is entitled to. `project` is
+    /// The share of a site that `project` uses, and the share that is due to it. `project` is
     /// `None` if the site does not know the name.
     Share {
         project: Option<String>,
@@ -162,9 +165,10 @@ pub enum NoteKind {
         contact: Option<String>,
     },
     /// A deadlock: every slot is held by a task that waits for its own subtasks, so the subtasks
-    /// cannot start. `tasks` is the number of waiting parent tasks.
+    /// cannot start. `tasks` is the number of waiting parent tasks, and `first` is one of them.
     SubtasksStarved { tasks: u64, first: TaskId },
-    /// The master has cancelled `task` and the other tasks of its command, because of `--max-fails`.
+    /// The master has cancelled `task` and the other tasks of its command, because more tasks have
+    /// failed than `--max-fails` tolerates.
     TooManyFailures { tolerated: u64, task: TaskId },
     /// The site's rules file has an error, so the foreman keeps its previous rules.
     RulesInvalid,

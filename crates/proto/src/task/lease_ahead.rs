@@ -19,7 +19,7 @@ use crate::{AttemptNo, TaskId};
 pub struct LeaseAhead {
     /// The last attempt that was leased ahead. All earlier attempts were leased ahead too.
     pub attempt_no: AttemptNo,
-    /// The predecessors whose results are missing.
+    /// The predecessors whose results are still awaited.
     pub awaited: Vec<TaskId>,
     /// The checksum of the predecessors' results so far. Covers only predecessors that were
     /// unfinished when the task was first leased ahead.
@@ -46,8 +46,8 @@ impl LeaseAhead {
     }
 }
 
-/// Hashes an attempt and its outputs. Includes the worker's name, because a speculative copy has
-/// the same attempt number.
+/// Hashes an attempt and its outputs. Includes the worker's name, because one attempt may run on
+/// two workers: a speculative copy of a slow task keeps its attempt number.
 fn checksum(attempt_no: AttemptNo, result: &RunResult) -> u64 {
     let hash_bytes = |sum: u64, bytes: &[u8]| {
         let start = mix(sum ^ bytes.len() as u64);

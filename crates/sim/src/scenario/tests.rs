@@ -1,4 +1,7 @@
-//! Tests of parsing, overriding and validating scenarios, and a reference model of Folding@Work.
+//! Tests of parsing, overriding and validating scenarios. Most of them start from `SMALL`, at the
+//! end of this file. A variant is a named set of overrides in a scenario.
+//!
+//! `bad` tests invalid input, and `month` is a reference model for the `folding-at-work` scenario.
 
 mod bad;
 mod month;
@@ -13,6 +16,7 @@ fn a_scenario_is_read_with_its_defaults() {
     let scenario = Scenario::parse(SMALL).unwrap();
     assert_eq!(scenario.about, "small");
     assert_eq!(scenario.span, Some(Duration(Span::secs(86_400))));
+    // The file calls `published_figures` "claims", and `initial_workers` "at_once".
     assert_eq!(scenario.published_figures["assigned"], 10.0);
     assert_eq!(scenario.masters[0].count, 1);
     assert_eq!(scenario.masters[0].link.latency.0, Span::millis(20));
@@ -149,6 +153,7 @@ fn later_override_wins_and_none_removes_a_key() {
     ]);
     assert_eq!(scenario.pools[0].machines, 9);
     let scenario = load(&[("span", "none"), ("eviction", "none"), ("cores", "none")]);
+    // `cores` falls back to its default of 1.
     assert_eq!((scenario.span, scenario.pools[0].cores), (None, 1));
     assert_eq!(scenario.pools[0].eviction, None);
 }
@@ -182,6 +187,7 @@ fn sites_with_count_zero_are_dropped() {
     let overrides = [("site.campus.under", "none")];
     let scenario = Scenario::load(&text, &to_overrides(&overrides), &mut no_files).unwrap();
     assert_eq!(scenario.sites.len(), 1);
+    // A bare key sets the count of both sites and of the master, so `region` is kept.
     let overrides = [("count", "3")];
     let scenario = Scenario::load(&text, &to_overrides(&overrides), &mut no_files).unwrap();
     let counts: Vec<u32> = scenario.sites.iter().map(|site| site.count).collect();

@@ -55,7 +55,7 @@ pub struct Workload {
 pub struct WorkloadFiles {
     /// Size of the input that all tasks share.
     pub shared_bytes: u64,
-    /// Size of each task's private input. Its output is about the same size.
+    /// Size of each task's own input. Its output is about the same size.
     pub own_bytes: u64,
 }
 
@@ -71,10 +71,10 @@ impl Workload {
             high: Duration(Span::millis(900)),
         };
         let (cores, default_count, sleep_dist) = match kind {
-            // 64 slots at 0.8 s per task give 80 tasks/s, far below the rate at which tasks can be
-            // started.
+            // 4 workers with 16 cores, at 0.8 s per task, run 80 tasks/s. That is far below the
+            // rate at which tasks can be started.
             WorkloadKind::Sleeps | WorkloadKind::Churn => (16, 600, long_sleeps),
-            // 16 slots, 0.6 s each: 27 tasks/s and 28 MB/s in all.
+            // 4 workers with 4 cores, at 0.6 s per task, run 27 tasks/s and move 28 MB/s in all.
             WorkloadKind::Files => (4, 200, short_sleeps),
         };
         let mut rng = Rng::new(seed).fork(kind as u64);

@@ -1,3 +1,7 @@
+//! Tests of the checks and tables that summarise a replica-exchange run.
+//!
+//! A rung is one temperature. A full run has 30 rounds with a task for each of 8 rungs: 240 tasks.
+
 use muster_proto::Time;
 use muster_proto::outcome::RunResult;
 use muster_proto::wire::{StatusReply, TaskCounts};
@@ -17,6 +21,7 @@ fn a_plausible_ensemble_passes_all_checks() {
 fn short_runs_skip_the_physics_check() {
     let (exchange, record) = simulate_run(5);
     let checks = checks(&exchange, &record);
+    // The physics check, at index 1, stays open (undecided).
     assert_eq!(checks[1].0, CheckResult::Open);
     assert!(!has_failed(&checks));
 }
@@ -49,6 +54,7 @@ fn a_task_failure_replaces_the_other_checks() {
 #[test]
 fn attempt_table_accounts_for_every_attempt() {
     let (_, mut record) = simulate_run(ensemble::ROUNDS);
+    // Of 245 attempts, 240 have a result and 4 were lost, which leaves 1.
     record.add_status(Time(1), status(245, &[("link", 3), ("evicted", 1)]));
     let rows = ledger(&record).rows;
     let number = |name: &str| -> i64 {
@@ -58,6 +64,7 @@ fn attempt_table_accounts_for_every_attempt() {
             .unwrap_or_else(|| panic!("{name}: {rows:?}"));
         row[1].parse().expect("a number")
     };
+    // The table reads as a sum, whose terms are the rows that begin with `=` or `+`.
     let parts: i64 = rows
         .iter()
         .filter(|row| row[0].starts_with(['=', '+']))

@@ -39,9 +39,10 @@ pub struct EnsembleSpec {
     /// Resource and time options whose values differ per task, as in `--cores {threads}`. They
     /// override `settings`.
     pub row_options: Vec<(RowOption, String)>,
-    /// The task options. The ensemble takes the files, the shell and the category from them.
+    /// The options as the user gave them. They supply the files, the shell and the category.
     pub options: TaskOptions,
-    /// The settings that all tasks share. The ensemble fills in the command, files and category.
+    /// The settings that all tasks share, except for the command, files and category. Those are
+    /// filled in when the ensemble is built.
     pub settings: Template,
     pub argument_options: ArgumentOptions,
     /// Whether arguments may come from standard input.

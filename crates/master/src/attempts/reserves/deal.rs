@@ -1,8 +1,8 @@
 //! Journals changes to the reserves and sends them to the sites, once per tick.
 //!
 //! A *reserve* is a set of waiting tasks, called *entries*, that a site may start while the master
-//! is unreachable. A site asks for a reserve by sending an `requested`. The master answers whether the
-//! reserve is enabled, and remembers that answer in `sent_enabled`.
+//! is unreachable. A site requests a reserve, and the master answers whether the reserve is
+//! enabled. `ReserveSite` stores the request in `requested`, and the answer in `sent_enabled`.
 
 use std::sync::Arc;
 
@@ -237,6 +237,8 @@ impl Reserves {
                     link,
                     all_drains(journal.state()),
                 ));
+                // A stopping master keeps the entries until the site confirms (see above). If the
+                // reserve is disabled for another reason, its entries are removed at once.
                 (site.is_withdrawing, site.has_reported_empty) =
                     (self.suspended_until.is_some(), false);
                 if !is_enabled && !site.is_withdrawing {

@@ -33,7 +33,7 @@ struct Relay {
 
 impl StreamPaths {
     /// Exposes this process's streams to another process of the same user on this host. Terminal
-    /// input is relayed, because only the foreground job may read a terminal.
+    /// input is copied through a FIFO, because only the foreground job may read a terminal.
     pub fn of_this_process(scratch: &Path) -> Result<StreamPaths, CommandError> {
         let fd_path = |fd| format!("/proc/{}/fd/{fd}", std::process::id());
         let (stdin, pipe) = if io::stdin().is_terminal() || is_socket(io::stdin()) {
@@ -80,11 +80,11 @@ impl StreamPaths {
         Ok(())
     }
 
-    /// Copies standard input to a file for a task on another host. Does nothing if standard input
+    /// Spools standard input to a file for a task on another host. Does nothing if standard input
     /// is a terminal.
     ///
-    /// The file goes into `shared_dir`, a directory that the other host can access. Without `shared_dir`,
-    /// the file is uploaded.
+    /// The file goes into `shared_dir`, a directory that the other host can access. Without
+    /// `shared_dir`, the file is uploaded.
     pub fn spool(scratch: &Path, shared_dir: Option<String>) -> Result<StreamPaths, CommandError> {
         let no_streams = StreamPaths {
             paths: Vec::new(),

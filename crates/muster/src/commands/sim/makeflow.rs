@@ -103,8 +103,8 @@ pub fn forecast(args: &MakeflowArgs) -> Result<ExitCode, CommandError> {
     ))
 }
 
-/// Simulates the rules at a site with default network links and one rule per worker. Returns the
-/// makespan in seconds.
+/// Simulates the rules at a site with default network links, where each worker runs one rule at a
+/// time. Returns the makespan in seconds.
 fn simulate_site(mut rules: Vec<ParsedJob>, workers: usize) -> Result<f64, SimError> {
     for rule in &mut rules {
         (rule.kind.cores, rule.kind.memory_bytes) = (1, 0);
@@ -122,8 +122,13 @@ fn simulate_site(mut rules: Vec<ParsedJob>, workers: usize) -> Result<f64, SimEr
     Ok(run(&scenario, &RunOptions::default()).makespan_s)
 }
 
-/// Returns each rule's run time in microseconds. The sources, in order, are the log, `--seconds
-/// CATEGORY=`, the category's mean, plain `--seconds`, and the overall mean.
+/// Returns each rule's run time in microseconds, from the first of these sources that has one:
+///
+/// 1. the rule's time in the log;
+/// 2. `--seconds CATEGORY=SECONDS`;
+/// 3. the mean of the category's logged times;
+/// 4. `--seconds SECONDS`;
+/// 5. the mean of all logged times.
 fn rule_run_times(args: &MakeflowArgs, makeflow: &Makeflow) -> Result<Vec<u64>, CommandError> {
     let path = args.log.clone();
     let path = path.unwrap_or_else(|| default_log(&args.file));
@@ -137,7 +142,7 @@ fn rule_run_times(args: &MakeflowArgs, makeflow: &Makeflow) -> Result<Vec<u64>, 
     for text in &args.seconds {
         let (category, seconds) = text.rsplit_once('=').unwrap_or(("", text));
         let seconds: Option<f64> = seconds.parse().ok().filter(|seconds| *seconds >= 0.0);
-        // The text ends with "this" because `Unsupported` appends the rest of the sentence.
+        // The text ends with "this" because `Unsupported` appends "is not supported".
         let syntax_error = || {
             Unsupported(format!(
                 "--seconds {text}: write SECONDS or CATEGORY=SECONDS; this"
@@ -176,7 +181,7 @@ fn rule_run_times(args: &MakeflowArgs, makeflow: &Makeflow) -> Result<Vec<u64>, 
     (0..).zip(&makeflow.rules).map(time).collect()
 }
 
-/// Maximum number of files printed for the critical path.
+/// Maximum number of rules printed for the critical path. Each is shown as its first output.
 const PATH_SHOWN_MAX: usize = 5;
 /// Maximum number of rules to simulate, so that the command finishes within seconds.
 const SIMULATED_RULES_MAX: usize = 20_000;

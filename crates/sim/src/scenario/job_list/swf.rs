@@ -73,8 +73,9 @@ fn describe_fields(defaults: &JobKind) -> Vec<String> {
 
 /// Parses the job on one line, or returns `None` if it did not run.
 fn parse_job(fields: &[f64; FIELDS], defaults: &JobKind) -> Option<ParsedJob> {
-    // SWF numbers its fields from 1, in the order of `FIELD_NAMES`.
-    let positive_field = |field: usize| Some(fields[field - 1]).filter(|value| *value > 0.0);
+    // The fields are in the order of `FIELD_NAMES`. `positive_field` counts them from 1, as SWF
+    // does, whereas an index into `fields` counts from 0.
+    let positive_field = |number: usize| Some(fields[number - 1]).filter(|value| *value > 0.0);
     let run_time = seconds_to_span(positive_field(4)?)?;
     // Requested or else allocated processors.
     let cores = positive_field(8).or(positive_field(5));
@@ -82,6 +83,7 @@ fn parse_job(fields: &[f64; FIELDS], defaults: &JobKind) -> Option<ParsedJob> {
     // Requested or else used memory, in KiB per core.
     let memory = positive_field(10).or(positive_field(7));
     let memory = memory.map(|memory| (memory * 1_024.0 * f64::from(cores)) as u64);
+    // Jobs with the same executable form a category.
     let category = positive_field(14).map(|program| format!("program{program}"));
     // `fields[11]` is the user number, for which 0 is valid.
     let user = (fields[11] >= 0.0).then(|| format!("user{}", fields[11]));

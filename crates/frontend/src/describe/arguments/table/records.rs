@@ -131,6 +131,7 @@ impl<'a> Reader<'a> {
                 break;
             }
         }
+        // Skip the line break: CRLF or a single character.
         let after = self.rest.strip_prefix("\r\n");
         self.rest = after.or(self.rest.get(1..)).unwrap_or_default();
         self.line += 1;
@@ -163,6 +164,7 @@ impl<'a> Reader<'a> {
         if length <= self.line_bytes_left {
             self.take(length);
         } else {
+            // The quoted string spans several lines.
             self.line += text.replace("\r\n", "\n").matches(LINE_BREAKS).count() as u64;
             self.rest = unread;
             self.find_line_end();
