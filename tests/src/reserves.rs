@@ -1,6 +1,10 @@
 //! Tests that a site runs its *reserve* while its master is unreachable (guarantee F8). The reserve
 //! is a set of waiting tasks, with their inputs, that the master hands to the site in advance. Also
 //! tests that workers keep their results while their foreman is down.
+//!
+//! Each task blocks until the test calls `open_gate` for it, and logs its start and end in a
+//! `Ledger`. `Fixture::with_idle_timeout` sets how soon a silent connection is dropped. It is
+//! unrelated to a worker's `--idle-timeout`.
 
 use std::fs;
 use std::time::Duration;
@@ -99,7 +103,7 @@ fn a_pools_worker_with_undelivered_results_outlasts_its_idle_timeout() {
     foreman.kill();
     open_gate(&fixture, 1);
     // Without `--result-timeout`, the worker would exit during this pause. The pause exceeds the
-    // idle timeout plus the time that a stopping worker spends on delivering results.
+    // worker's `--idle-timeout` plus the time that a stopping worker spends on delivering results.
     sleep_for(Duration::from_secs(23));
     foreman.start();
 

@@ -38,9 +38,10 @@ pub struct Place {
 /// Where a workflow gets its workers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Workers {
-    /// Jobs are child processes or threads of this process.
+    /// There are no workers. Jobs are child processes or threads of this process.
     None,
-    /// Jobs are submitted to the named project, whose master is already running.
+    /// Jobs are submitted to a master that is already running. The value is the project's name, or
+    /// the master's address if it contains a colon.
     Project(String),
     /// Workers that the user starts. They connect to a master in this process.
     External,
@@ -128,12 +129,17 @@ impl Place {
                 Ok::<_, CommandError>(address)
             })?;
             let name = master.project.unwrap_or_else(|| address.to_string());
-            let place = WorkflowMaster::Remote {
+            let workflow_master = WorkflowMaster::Remote {
                 name,
                 catalog: master.catalog.unwrap_or_default().join(","),
             };
-            return MasterQueue::open(&place, dirs::keys()?, self.job_settings(), events.clone())
-                .map(Some);
+            return MasterQueue::open(
+                &workflow_master,
+                dirs::keys()?,
+                self.job_settings(),
+                events.clone(),
+            )
+            .map(Some);
         }
         if self.is_local() {
             return Ok(None);
@@ -177,7 +183,7 @@ impl Place {
                 muster_frontend::work_queue::keys_of_password(&password)?
             }
         };
-        let place = WorkflowMaster::Embedded {
+        let workflow_master = WorkflowMaster::Embedded {
             listen: SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), port),
             project: self
                 .listen
@@ -190,7 +196,7 @@ impl Place {
                 .map(|list| catalog_addresses(Some(list)))
                 .unwrap_or_default(),
         };
-        let queue = MasterQueue::open(&place, keys, self.job_settings(), events.clone())?;
+        let queue = MasterQueue::open(&workflow_master, keys, self.job_settings(), events.clone())?;
         let port = queue.address().port();
         if let Some(file) = &self.listen.port_file {
             write_port(file, port)?;

@@ -1,5 +1,5 @@
-//! Messages between a worker and its slot supervisors, the processes that run its tasks. A run is
-//! one execution of a task.
+//! Messages between a worker and its slot supervisors, the processes that run its tasks. A *run* is
+//! one attempt at a task, not an invocation of `muster run`.
 //!
 //! Both sides are the same executable, so frames are not versioned. A frame is a four-byte
 //! little-endian length followed by a postcard value.
@@ -86,14 +86,12 @@ pub enum Confinement {
     MountNamespace,
     /// A mount namespace inside a user namespace that maps only the worker's user and group.
     UserNamespace,
-    /// No namespace. The supervisor is a subreaper, as in the other cases.
+    /// No namespace. The supervisor only adopts the task's orphaned processes as their subreaper,
+    /// which it also does in the other cases.
     Subreaper,
 }
 
 /// One execution of a command in the sandbox of a slot.
-///
-/// In this crate's identifiers, "run" means an attempt (one execution of a task), not an invocation
-/// of `muster run`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunSpec {
     /// The ID assigned by the worker, unique among unfinished runs.
@@ -157,18 +155,18 @@ pub struct RunSpec {
     pub output_bytes_max: u64,
 }
 
-/// An attempt's checkpoint settings.
+/// A run's checkpoint settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckpointSpec {
-    /// The snapshot from which the attempt continues; empty for the first attempt.
+    /// The checkpoint from which the run continues; empty for a task's first run.
     pub previous: Checkpoint,
-    /// The run time after which the attempt is stopped with [`ExitReason::Stopped`].
+    /// The time after which the run is stopped with [`ExitReason::Stopped`].
     pub stop_after: Option<Span>,
-    /// Whether a batch system may signal the attempt's processes before it signals the worker.
+    /// Whether a batch system may signal the run's processes before it signals the worker.
     pub shares_signals: bool,
 }
 
-/// Settings that many attempts share, kept separately because they are comparatively large.
+/// Settings that many runs share, kept separately because they are comparatively large.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SharedSpec {
     /// The program and its arguments, if they are the same for all runs, as for calls to a function
@@ -182,29 +180,29 @@ pub struct SharedSpec {
     pub keep_failed: Option<Span>,
     /// Whether `sh -c` commands run in bash, if bash is installed.
     pub prefers_bash: bool,
-    /// The cores that each attempt requests, in thousandths.
+    /// The cores that each run requests, in thousandths.
     pub cores_milli: u32,
-    /// The CPUs that the attempts may use. An empty list allows all CPUs.
+    /// The CPUs that the runs may use. An empty list allows all CPUs.
     pub processors: Vec<u32>,
     /// The directory through which files are exchanged with a `muster` command on this host,
     /// bypassing the content store.
     pub direct_dir: Option<Vec<u8>>,
-    /// The attempts' file access restrictions, if any.
+    /// The runs' file access restrictions, if any.
     pub file_access: Option<Arc<crate::file_access::FileAccess>>,
 }
 
-/// The settings of an attempt that runs in the user's directory.
+/// The settings of a run in the user's directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunInPlace {
     pub attempt_no: muster_proto::AttemptNo,
     /// The user's directory and resource limits.
     pub place: InPlace,
-    /// A name for the task, the same for all its attempts.
+    /// A name for the task, the same for all its runs.
     pub task: String,
 }
 
 impl RunSpec {
-    /// Creates an attempt that runs `argv` with an empty environment, no files, no time limit, no
+    /// Creates a run of `argv` with an empty environment, no files, no time limit, no
     /// grace period, and all other limits at their maximum.
     pub fn new(run_id: u64, argv: Argv) -> Self {
         Self {
@@ -265,7 +263,7 @@ impl RunSpec {
     }
 }
 
-/// The result and resource usage of an attempt.
+/// The result and resource usage of a run.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(from = "logged_run::LoggedRun")]
 pub struct FinishedRun {
@@ -300,7 +298,7 @@ pub struct FinishedRun {
     /// Inputs that the program overwrote although they were read-only. They have been removed from
     /// the store.
     pub corrupted_inputs: Vec<Digest>,
-    /// The state for the next attempt, if the run uses checkpoints and was interrupted.
+    /// The state for the task's next run, if this run uses checkpoints and was interrupted.
     pub interruption: Option<Box<Interruption>>,
     /// Whether the shell command ran in bash instead of `sh`.
     pub ran_in_bash: bool,
@@ -347,7 +345,7 @@ impl FinishedRun {
     }
 }
 
-/// The reason why an attempt finished.
+/// The reason why a run finished.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ExitReason {
     /// The program exited with this code.
@@ -391,7 +389,7 @@ pub enum ExitReason {
     DiskFull,
     /// The run was in the user's directory, whose disk or quota was full when the run ended.
     DirectoryFull,
-    /// Another attempt may have written to the user's directory at the same time.
+    /// Another run may have written to the user's directory at the same time.
     Overlapped,
     /// A stream exceeded `stream_bytes_max`, the outputs exceeded `output_bytes_max`, or there were
     /// too many outputs.
@@ -543,7 +541,7 @@ mod tests {
     #[test]
     fn malformed_frames_are_rejected() {
         for malformed_frame in [
-            // In order: too long, an unknown variant, a trailing byte, and an empty frame.
+            // In order: too long, an unknown variant, a truncated `Run`, and an empty frame.
             &[255, 255, 255, 255][..],
             &[1, 0, 0, 0, 9][..],
             &[4, 0, 0, 0, 1, 7, 0, 0][..],

@@ -34,8 +34,8 @@ struct Spending {
 }
 
 impl Foreman {
-    /// Finds the budgets that are spent, and returns the unstarted tasks that they cover to the
-    /// parents. Schedules the next check for when another budget could be spent.
+    /// Finds the budgets that are spent. Unstarted tasks under those budgets go back to the
+    /// parents. Schedules the next check for when another budget could run out.
     pub(crate) fn check_budgets(&mut self, now: Time) {
         if self.policy.rules.budgets.is_empty() && self.policy.spent_budgets.is_empty() {
             return;

@@ -69,7 +69,8 @@ impl Pool {
                 request: job.request(),
                 limits: limits.clone(),
             };
-            // One sample describes a named host, whereas the nodes of a batch system may differ.
+            // One sample is enough for a job on a named host. If the batch system chooses the node,
+            // keep several samples, because its nodes may differ.
             let samples_max = if sample.host.is_some() {
                 1
             } else {
@@ -181,6 +182,7 @@ struct Prediction<'a> {
 }
 
 impl Prediction<'_> {
+    /// Predicts the worker's shape: its cores, GPUs, memory and disk space.
     fn shape(&mut self, typical_slots: u32) -> Resources {
         let (task, requested) = (self.tasks.resources, self.request.shape);
         let cores = self.amount(|shape| shape.cores_milli.into());

@@ -1,12 +1,12 @@
-//! The usage ledger, which records core time and GPU time in one row per account and hour.
+//! The usage ledger, which records core time and GPU time.
 //!
-//! The foreman or master that a worker is connected to records the worker's usage. Foremen forward
+//! Time is charged to *accounts*, and the ledger has one row per account and hour. Most accounts
+//! sum one person's task attempts for one project at one site. Each pool, a group of workers that
+//! run as batch jobs, also has an account, which sums the time of those jobs.
+//!
+//! A worker's usage is recorded by the foreman or master that it is connected to. Foremen forward
 //! their rows towards the master. A row's totals only increase, so a duplicate or late copy can be
 //! ignored.
-//!
-//! An account says what the time is charged to. Most accounts sum one person's attempts for one
-//! project at one site. Each pool, a group of workers that run as batch jobs, also has an account,
-//! which sums the time of those jobs.
 
 use std::collections::BTreeMap;
 
@@ -24,11 +24,12 @@ pub struct UsageAccount {
     pub site: String,
     /// The foreman that keeps this account; empty for a master's own workers.
     pub foreman: String,
-    /// The project's master; `None` for batch jobs, and for tasks from the logs of earlier releases.
+    /// The project's master; `None` in a pool's account, and for tasks from the logs of earlier
+    /// releases.
     pub master: Option<MasterId>,
-    /// The project's name; empty for batch jobs.
+    /// The project's name; empty in a pool's account.
     pub project: String,
-    /// The submitter; empty for batch jobs.
+    /// The submitter; empty in a pool's account.
     pub person: String,
     /// The id of a pool, if the account is for its batch jobs instead of attempts.
     pub pool: Option<String>,
@@ -62,14 +63,14 @@ pub struct UsageRow {
 /// A frame with a foreman's new and changed rows. On a new link, the foreman sends all rows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UsageRows {
-    /// The rows for the receiver's projects and for batch jobs.
+    /// The rows for the receiver's projects and for pools.
     pub rows: Vec<UsageRow>,
 }
 
 /// The submitter and the resources that a running attempt is charged for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunCost {
-    /// The submitter, or `owner`.
+    /// The submitter's name, or `owner` for the project's owner.
     pub person: String,
     /// Thousandths of cores.
     pub cores_milli: u32,

@@ -4,24 +4,23 @@
 //! Masters and foremen both act as parents: they track their children, choose a child for each
 //! task, send the task, and collect the result. Foremen and workers both act as children: they
 //! fetch inputs, keep results until the parent has them, and list the tasks that they hold after a
-//! reconnect. Each of these jobs is implemented once, in this crate. A pool, mentioned below,
-//! starts workers as batch jobs or over ssh.
+//! reconnect. Each of these duties is implemented once, in this crate.
 //!
-//! | job | module | types |
+//! | duty | module | types |
 //! |---|---|---|
 //! | choose a child for each ready task | `scheduler` | [`Scheduler`] |
 //! | know the children and their links | `child_registry` | [`ChildRegistry`] |
 //! | give tasks to a child | `assignment` | [`Assignment`] |
 //! | recall tasks that have not started | `recall_timer` | [`RecallTimer`] |
-//! | list and reconcile what is held | `inventory` | [`AwaitedInventories`] |
+//! | reconcile a child's tasks after a reconnect | `inventory` | [`AwaitedInventories`] |
 //! | collect the files of results | `arriving` | [`ArrivingResult`], [`ResultFetches`] |
-//! | send few, full frames | `outbox`, `linger` | [`Outbox`], [`Linger`] |
+//! | batch messages into few frames | `outbox`, `linger` | [`Outbox`], [`Linger`] |
 //! | hold a site's or host's files | `cache`, `staging` | [`Cache`] |
 //! | keep working on a full disk | `admission` | [`Admission`] |
 //! | spread a large file among workers | `broadcast_tree` | [`BroadcastTrees`] |
 //! | answer users' questions about the sites below | `user_queries`, `status` | [`UserQueries`] |
-//! | know which pools can start workers | `pool_rooms` | [`PoolCapacities`] |
-//! | find out why the jobs of workers have ended | `job_ends` | [`JobEnds`] |
+//! | know which batch or ssh pools can start workers | `pool_rooms` | [`PoolCapacities`] |
+//! | find out why workers' batch jobs have ended | `job_ends` | [`JobEnds`] |
 //! | know what children run | `activity_table`, `debounce` | [`ActivityTable`], [`Debounce`] |
 //! | count workers by site and pool | `pool_table` | [`PoolTable`] |
 //! | maps for consecutive and for few keys | `seq_map`, `small_map` | [`SeqMap`], [`SmallMap`] |
@@ -33,7 +32,7 @@
 //! - Where a task may run: `scheduler/eligibility.rs`.
 //! - Which eligible child gets the task: `scheduler/placement.rs`.
 //! - Slow sites: `scheduler/estimates.rs`, `scheduler/slow_sites.rs` and `scheduler/overdue.rs`.
-//! - `-j` and `--delay`: `scheduler/limits.rs`.
+//! - Limits on concurrency (`-j`) and start rate (`--delay`): `scheduler/limits.rs`.
 //! - A project's counted resources: `scheduler/project_resources.rs`.
 //! - Recalling tasks from a busy child: `scheduler/recall.rs` and `recall_timer.rs`.
 //! - Whether a failure is blamed on the host: `scheduler/host_faults.rs`.

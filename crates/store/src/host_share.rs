@@ -6,12 +6,15 @@
 //! claim's holder then copies the file from a foreman or master on the host, or else fetches it. A
 //! claim is a file lock, so it is released when its process dies.
 //!
-//! Workers hard-link files from each other and from their foreman, so a host needs only one copy of
-//! a large file. Tasks have no write permission for these files. If a task grants itself permission
-//! and modifies a file, the next reader in any store detects the change.
+//! To "copy" a file here often means to hard-link it, so that the host stores it only once. Tasks
+//! have no write permission for linked files. If a task grants itself permission and modifies a
+//! file, the next reader in any store detects the change. Long-lived stores follow these rules:
 //!
-//! Large files are copied instead in two cases. Workers that run as root copy them, because root
-//! ignores permissions. A foreman copies them, because it may hold the only copy of a result.
+//! - A worker links files from other workers and from a foreman. If it runs as root, it makes real
+//!   copies of large files, because root ignores permissions.
+//! - A foreman makes real copies of large files. It may hold the only copy of a result, which no
+//!   task must be able to modify.
+//! - A master's files are never linked.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -158,8 +161,8 @@ impl HostShare {
         File::create(dir.join(TEMPORARY_MARK)).map(drop)
     }
 
-    /// Returns whether a store is on a different file server. These stores are skipped, so that a
-    /// stalled server cannot block this process.
+    /// Returns whether the store registered as `entry` is on a network file system that our own
+    /// store does not use. It is then skipped, so that a stalled server cannot block this process.
     fn is_on_other_server(&self, entry: &Path) -> bool {
         fs::read_link(device_marker_path(entry)).is_ok_and(|device| device != self.device)
     }
@@ -195,7 +198,8 @@ impl HostShare {
     ) -> Result<ShareResult, ContentError> {
         let dir = DirFd::open(&self.dir)?;
         let scope = SearchScope {
-            // A worker needs the claim to copy from a foreman or master, so that only one does so.
+            // Without the claim, a worker searches only other workers' stores. This way, only one
+            // worker copies the file from a foreman or master.
             only_workers: self.owner == StoreOwner::Worker,
             claim: None,
         };
@@ -360,7 +364,7 @@ mod tests {
 
     use super::*;
 
-    /// Two worker stores that are registered on the same host.
+    /// Two worker stores on the same host, registered as `a` (index 0) and `b` (index 1).
     struct Host {
         dir: tempfile::TempDir,
         stores: [ContentStore; 2],
@@ -516,6 +520,7 @@ mod tests {
         let mut writer = foreman.writer(8).unwrap();
         writer.write_all(b"contents").unwrap();
         writer.finish(None).unwrap();
+        // The foreman now has the file, but worker 1 must wait while worker 0 holds the claim.
         assert!(matches!(
             host.copy_or_claim(1, digest),
             ShareResult::InProgress(_)

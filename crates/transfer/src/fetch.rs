@@ -239,9 +239,9 @@ impl SmallFileFetch<'_> {
         let digests = self.digests(missing);
         // The peer has these files, so never push them back.
         pushes.record_transfers(&digests);
-        // Either all files arrive as pushes first, or the answer to the request arrives first. Both
-        // cases yield a pair (file index, push number) for each pushed file. The peer numbers its
-        // pushes, and 0 means that there is no push left to wait for.
+        // `pushed` pairs the index of each pushed file with the sequence number of the push to wait
+        // for. If all files are pushed before the request is answered, there is nothing to wait
+        // for, and the number is 0.
         let pushed = tokio::select! {
             biased;
             () = pushes.wait_for_files(&digests) => missing.iter().map(|index| (*index, 0)).collect(),

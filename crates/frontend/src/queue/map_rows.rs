@@ -1,7 +1,8 @@
 //! Links queue tasks to the calls of Python's `muster.map` that created them.
 //!
 //! Each call (a *map*, represented by a `MapRun`) has a record on disk, with one *row* per task.
-//! This module adds the tasks' ids and results to that record.
+//! This module adds the tasks' ids and results to that record. A task's *id* is assigned by the
+//! master, whereas its *number* identifies it in this process's queue.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
@@ -44,8 +45,8 @@ impl MapRows {
         self.lock().clear();
     }
 
-    /// A resumed map reuses tasks that an earlier run has submitted. Returns the id of the task
-    /// that is reused for task `number`, if any.
+    /// A resumed map adopts tasks that an earlier run has submitted. Returns the id of the task
+    /// that was adopted as task `number`, if any.
     pub(super) fn adopted_task(&self, number: u64) -> Option<TaskId> {
         self.lock()
             .get(&number)
@@ -59,7 +60,7 @@ impl MapRows {
             .map(|(run, row)| signer.output_dir(&run.start.locate(""), run.output_dir_of(*row)))
     }
 
-    /// Records submitted tasks, given as pairs of master id and queue number.
+    /// Records submitted tasks, given as pairs of task id and number.
     pub(super) fn add_submitted(
         &self,
         client: &Client,
@@ -92,7 +93,7 @@ impl MapRows {
         write_failures: &BTreeMap<TaskId, Vec<UnplacedResult>>,
     ) -> BTreeMap<TaskId, Option<PathBuf>> {
         let rows = results.filter_map(|(number, (outcome, streams))| {
-            let (run, number) = self.lock().remove(&number)?;
+            let (run, row) = self.lock().remove(&number)?;
             let write_failures = write_failures
                 .get(&outcome.task)
                 .cloned()
@@ -100,7 +101,7 @@ impl MapRows {
             Some((
                 run,
                 MapResult {
-                    number,
+                    number: row,
                     outcome,
                     streams,
                     files: places.take_files(outcome.task),

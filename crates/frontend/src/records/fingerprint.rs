@@ -1,5 +1,5 @@
 //! File fingerprints: 64-bit digests that show whether an input or output has changed since an
-//! earlier run. All change detection uses this one rule.
+//! earlier run. All change detection uses the following rules.
 //!
 //! A file of up to 1 MiB is compared by its contents. A larger file is compared by its size and
 //! modification time, so that no command has to read terabytes. Symbolic links are followed, and
@@ -81,7 +81,8 @@ pub enum Touch {
     Same,
 }
 
-/// Returns the fingerprint of the file at `path`. A directory is [`UNCOMPARED`].
+/// Returns the fingerprint of the file at `path`. Returns [`UNCOMPARED`] for a directory, because
+/// this function does not list the files in it.
 pub fn of_path(path: &Path) -> u64 {
     fs::metadata(path).map_or(MISSING, |metadata| of_file(path, &metadata, None))
 }

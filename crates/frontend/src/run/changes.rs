@@ -1,14 +1,16 @@
-//! Decides which earlier tasks are out of date, by comparing the recorded fingerprints of their
-//! files with the current files. A resume must rerun what has changed, and nothing else (guarantee
-//! U2).
+//! Decides which earlier tasks are out of date when the user resumes a command. A resume must rerun
+//! what has changed, and nothing else (U2 in `docs/reference/guarantees.md`).
 //!
-//! Every file that a command declares or names is treated as an input, unless a task of the same
-//! command wrote it. An *in-place* task runs in the user's directory, so a file that changed while
-//! it ran may be an edited input or an overwritten result. If Muster cannot tell which, it does not
-//! rerun the task, and reports the file.
+//! Each run (one invocation of a command) records a *fingerprint*, a short digest, of every file
+//! that its tasks use or write. This module compares those records with the current files. For
+//! example, the task `sort a.txt > a.out` is out of date if `a.txt` was edited or `a.out` deleted.
+//! The fingerprint `MISSING` stands for a file that does not exist, and `UNCOMPARED` for a path
+//! whose contents are not compared.
 //!
-//! Two fingerprints are special: `MISSING` stands for a file that does not exist, and `UNCOMPARED`
-//! for a path whose contents are not compared.
+//! Every file that a command declares or mentions counts as an input, unless a task of the same
+//! command wrote it. That is hard to tell for an *in-place* task, which runs in the user's
+//! directory: a file that changed while the task ran may be the user's edit or the task's result.
+//! If Muster cannot tell which, it reports the file and does not rerun the task.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fs::File;
@@ -46,7 +48,7 @@ pub(super) struct Comparison<'a> {
     unfinished_since: Option<FileTime>,
     /// Reads the current fingerprints of the tasks' files.
     versions: TaskVersions,
-    /// Checks the input digests in records of release 0.4.
+    /// Checks records of release 0.4, which have one digest for all inputs and no fingerprints.
     old_versions: OldVersions,
     /// The current state of the files that all tasks share.
     shared: Rc<FileSet>,
@@ -55,7 +57,7 @@ pub(super) struct Comparison<'a> {
     /// Caches the changes in each input directory, by path and recorded fingerprint.
     directory_changes: HashMap<(String, u64), Rc<[Change]>>,
     /// The paths that Muster itself has written, such as job logs.
-    own_files: HashSet<&'a str>,
+    muster_files: HashSet<&'a str>,
 }
 
 /// An input that has changed since its task was submitted.
@@ -64,16 +66,17 @@ struct Change {
     /// The file as it is now.
     input: InputState,
     /// Whether the file is new, and at a path where a task may have created it.
-    may_be_created: bool,
+    may_be_new_result: bool,
 }
 
 /// An earlier task, paired with the position of the planned task that it is compared with.
 #[derive(Clone, Copy)]
 struct ComparedTask<'a> {
-    at: u64,
+    position: u64,
     identity: u64,
     submitted: &'a Submitted,
-    end: Option<&'a TaskEntry>,
+    /// `None` if the task is unfinished.
+    outcome: Option<&'a TaskEntry>,
 }
 
 impl<'a> Comparison<'a> {
@@ -105,7 +108,7 @@ impl<'a> Comparison<'a> {
             unfinished_since: histories()
                 .filter_map(|task| Some(earlier.time_of(task.open.as_ref()?)))
                 .min(),
-            own_files: starts
+            muster_files: starts
                 .flat_map(|start| &start.own_files)
                 .map(String::as_str)
                 .collect(),
@@ -130,12 +133,13 @@ impl<'a> Comparison<'a> {
         submitted: &Submitted,
     ) -> (EarlierTask, Vec<String>) {
         let task = ComparedTask {
-            at: position,
+            position,
             identity: outcome.identity,
             submitted,
-            end: Some(outcome),
+            outcome: Some(outcome),
         };
         let (mut state, mut edited) = (EarlierTask::Succeeded, Vec::new());
+        // An undeclared file to which a command's only task appends is a log, and is not checked.
         let is_log = |path: &str| {
             self.redirects(position, ">>", path)
                 && self.start.is_single
@@ -176,22 +180,22 @@ impl<'a> Comparison<'a> {
     }
 
     /// Returns whether the inputs of an unfinished task have changed since it was submitted. Inputs
-    /// that the task uses in place are checked only if `counts_in_place` is set.
+    /// that the task uses in place are checked only if `includes_in_place` is set.
     pub fn is_outdated(
         &mut self,
         position: u64,
         submitted: &Submitted,
-        counts_in_place: bool,
+        includes_in_place: bool,
     ) -> bool {
         let task = ComparedTask {
-            at: position,
+            position,
             identity: submitted.planned.identity,
             submitted,
-            end: None,
+            outcome: None,
         };
         let changes = self.changes(task, false);
         changes.iter().flat_map(|list| list.iter()).any(|change| {
-            (counts_in_place || !change.input.is_in_place) && self.invalidates_task(task, change)
+            (includes_in_place || !change.input.is_in_place) && self.invalidates_task(task, change)
         })
     }
 
@@ -274,9 +278,10 @@ impl<'a> Comparison<'a> {
             }
             _ if current == MISSING || file.fingerprint == MISSING => EarlierTask::LostOutput,
             Some(write) if is_sibling(write) => EarlierTask::Succeeded,
+            // A task that is not a sibling has overwritten the output.
             Some(_) => EarlierTask::LostOutput,
             None if file.fingerprint == UNCOMPARED => EarlierTask::Succeeded,
-            // A rerun of the task has started to write the file.
+            // An unfinished rerun has started to write the file, so the task counts as interrupted.
             None if rerun.is_some_and(|rerun| modified > Some(self.earlier.time_of(rerun))) => {
                 EarlierTask::Absent
             }
@@ -311,32 +316,35 @@ impl<'a> Comparison<'a> {
             write.touch == Touch::Written || write.touch == Touch::Changed && was_result
         }) || self.ensemble.has_output_named(path) && !self.start.locate(path).is_dir()
             || (self.start.is_in_place || path.starts_with('/'))
-                && self.redirects(task.at, ">", path)
+                && self.redirects(task.position, ">", path)
     }
 
     /// Returns whether a changed file makes a task outdated.
     fn invalidates_task(&mut self, task: ComparedTask<'_>, change: &Change) -> bool {
         let Change {
             input,
-            may_be_created,
+            may_be_new_result,
         } = change;
         let (path, writes) = (&input.path, self.earlier.writes_to(&input.path));
         if self.is_edited_result_used_as_input(change) {
             // The edited result counts as an input only if it was produced before this task's run.
             // An example is a generated configuration file.
-            return task.end.is_some() && writes.iter().all(|write| write.run < task.submitted.run);
+            return task.outcome.is_some()
+                && writes.iter().all(|write| write.run < task.submitted.run);
         }
         let mut matching_writes = writes
             .iter()
             .filter(|write| [input.fingerprint, UNCOMPARED].contains(&write.fingerprint));
-        let is_redirected = input.is_in_place && self.redirects(task.at, ">", path);
+        let is_redirected = input.is_in_place && self.redirects(task.position, ">", path);
         if self.is_result(task, path)
-            && (task.end.is_some() || input.is_in_place || !writes.is_empty())
+            && (task.outcome.is_some() || input.is_in_place || !writes.is_empty())
             || is_redirected
             || matching_writes
                 .clone()
                 .any(|write| self.is_predecessor(task, write))
-            || task.end.is_some_and(|outcome| outcome.logs.contains(path))
+            || task
+                .outcome
+                .is_some_and(|outcome| outcome.logs.contains(path))
         {
             return false;
         }
@@ -365,8 +373,8 @@ impl<'a> Comparison<'a> {
         };
         // A task whose outcome was never recorded may have created this file.
         let may_be_unrecorded =
-            input.is_in_place && *may_be_created && self.unfinished_since.is_some_and(is_recent);
-        if may_be_unrecorded && (task.end.is_none() || self.ensemble.is_declared_output(path)) {
+            input.is_in_place && *may_be_new_result && self.unfinished_since.is_some_and(is_recent);
+        if may_be_unrecorded && (task.outcome.is_none() || self.ensemble.is_declared_output(path)) {
             return false;
         }
         let is_unclear = may_be_unrecorded
@@ -382,7 +390,8 @@ impl<'a> Comparison<'a> {
     fn is_predecessor(&self, task: ComparedTask<'_>, write: &Write) -> bool {
         let start = &self.earlier.runs[task.submitted.run].start;
         let writer = &self.earlier.runs[write.run].start;
-        // Compare whole runs for `muster.map`, which is recorded before its predecessors have ids.
+        // A call of Python's `muster.map` is recorded before its predecessors have task ids, so
+        // compare runs instead of ids.
         if start.is_map() {
             return start.depends_on(writer)
                 && write.run < task.submitted.run
@@ -399,7 +408,9 @@ impl<'a> Comparison<'a> {
         (writer.has_fingerprints, writer.master.is_empty()) != (true, true)
             && (start.is_in_place || !writer.is_in_place)
             && write.tasks.iter().any(is_dependency)
-            && task.end.is_none_or(|outcome| write.tasks[0] < outcome.task)
+            && task
+                .outcome
+                .is_none_or(|outcome| write.tasks[0] < outcome.task)
     }
 
     /// Returns whether the task's command redirects to `path` with `operator`, such as `>`.
@@ -411,9 +422,10 @@ impl<'a> Comparison<'a> {
 
     fn is_muster_file(&self, path: &str) -> bool {
         with_directories(path)
-            .any(|ancestor| !ancestor.is_empty() && self.own_files.contains(ancestor))
+            .any(|ancestor| !ancestor.is_empty() && self.muster_files.contains(ancestor))
     }
 
+    /// Returns whether a change can make any task outdated. `invalidates_task` decides per task.
     fn may_invalidate(&self, change: &Change) -> bool {
         !self.is_written_by_command(&change.input.path)
             || self.is_edited_result_used_as_input(change)
@@ -425,11 +437,11 @@ impl<'a> Comparison<'a> {
         &self,
         Change {
             input,
-            may_be_created,
+            may_be_new_result,
         }: &Change,
     ) -> bool {
         !(input.is_in_place
-            || *may_be_created
+            || *may_be_new_result
             || input.fingerprint == MISSING
             || self.is_muster_file(&input.path))
             && self.is_written_by_command(&input.path)
@@ -450,7 +462,8 @@ impl<'a> Comparison<'a> {
         })
     }
 
-    /// Returns whether a file is an outdated result that Muster has renamed, such as `a.out.t5`.
+    /// Returns whether a file is an outdated result that Muster has renamed. For example,
+    /// `a.out.t5` is the `a.out` of task 5.
     fn is_renamed_result(&self, path: &str) -> bool {
         self.earlier.writes_to(path).is_empty()
             && path.rsplit_once('.').is_some_and(|(original_path, task)| {
@@ -477,11 +490,11 @@ impl<'a> Comparison<'a> {
             &self.earlier.runs[task.submitted.run],
             &task.submitted.planned,
         );
-        let mut task_files = self.versions.read(self.ensemble, Some(task.at));
+        let mut task_files = self.versions.read(self.ensemble, Some(task.position));
         self.ensemble.add_site_digests(&mut task_files);
         // Records of release 0.4 have no fingerprints, so fall back to comparing timestamps.
         let since = task
-            .end
+            .outcome
             .and_then(|outcome| outcome.inputs_at.or(outcome.read_at))
             .unwrap_or(self.earlier.time_of(task.submitted));
         let is_newer = |input: &InputState, is_in_directory: bool| {
@@ -542,7 +555,7 @@ impl<'a> Comparison<'a> {
         {
             let old_fingerprint = recorded
                 .and_then(|recorded| recorded.inputs.get(name))
-                .map_or(MISSING, |old_fingerprint| old_fingerprint.fingerprint);
+                .map_or(MISSING, |old_input| old_input.fingerprint);
             let is_listed_dir = self.versions.directories.contains_key(&input.fingerprint)
                 || input.fingerprint == MISSING
                     && self.earlier.directories.contains_key(&old_fingerprint);
@@ -563,11 +576,11 @@ impl<'a> Comparison<'a> {
             } else if old_fingerprint != input.fingerprint
                 && (recorded.is_some() || is_newer(input, false))
             {
-                let may_be_created =
+                let may_be_new_result =
                     recorded.is_some_and(|recorded| recorded.named.contains(&input.path));
                 changes.push(Change {
                     input: input.clone(),
-                    may_be_created,
+                    may_be_new_result,
                 });
             }
         }
@@ -609,7 +622,7 @@ impl<'a> Comparison<'a> {
                 fingerprint: current.get(name).copied().unwrap_or(MISSING),
                 ..directory.clone()
             },
-            may_be_created: !recorded.contains_key(name),
+            may_be_new_result: !recorded.contains_key(name),
         });
         let changes: Rc<[_]> = changes
             .filter(|change| {

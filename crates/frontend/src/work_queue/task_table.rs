@@ -1,4 +1,5 @@
-//! The Work Queue tasks that `wait` has not returned yet, with an index for each kind of lookup.
+//! The tasks that an application has submitted through the Work Queue API and not yet collected
+//! with `wait`. They are indexed by id, tag, deadline and order of completion.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,8 +40,8 @@ pub(super) enum Stage {
     Held,
     /// At the master, with this number in the underlying queue.
     Sent { number: u64 },
-    /// Ended, with a report that the application has not collected. `place` is the report's
-    /// sequence number, its key in `reports`.
+    /// Ended, with a report that the application has not collected. The task's `place` in the
+    /// order of completion is its key in `reports`.
     Ended { place: u64 },
 }
 

@@ -1,9 +1,11 @@
-//! Tests that interrupted tasks resume from their checkpoints (guarantee M13). A task asks to be
-//! restarted by exiting with code 85 (`EXIT_CODE_RESTART`).
+//! Tests that interrupted tasks resume from their checkpoints (M13 in
+//! `docs/reference/guarantees.md`). A task asks to be restarted by exiting with code 85
+//! (`EXIT_CODE_RESTART`). `harness.restart()`, in contrast, restarts the master.
 //!
-//! `first(n)` is the first attempt at task `n`. `save(worker, attempt, 10)` ends an attempt with a
-//! checkpoint that holds 10 s of work in sample file 10. The argument of `template` and
-//! `checkpointing_template` is the number of retries.
+//! - `first(n)` is the first attempt at task `n`.
+//! - `save(worker, attempt, 10)` ends an attempt with a checkpoint of 10 s of work. The checkpoint
+//!   consists of the sample file `input(10)`, which the master downloads.
+//! - The argument of `template` and `checkpointing_template` is the number of retries.
 
 use std::sync::Arc;
 
@@ -22,8 +24,8 @@ use crate::harness::{Harness, TaskAttempt, peer, ran, template};
 fn m13_latest_checkpoint_survives_a_restart() {
     let (mut harness, worker) = master_with_running_task(checkpointing_template(0));
     harness.save(worker, first(1), 10);
-    let second = harness.take_assigned(worker)[0];
-    harness.save(worker, second, 20);
+    let second_attempt = harness.take_assigned(worker)[0];
+    harness.save(worker, second_attempt, 20);
 
     let mut harness = harness.restart();
     let worker = harness.add_worker("w1", 1);
@@ -39,11 +41,12 @@ fn m13_latest_checkpoint_survives_a_restart() {
 fn stale_checkpoint_does_not_replace_a_newer_one() {
     let (mut harness, worker) = master_with_running_task(checkpointing_template(0));
     harness.save(worker, first(1), 20);
-    let second = harness.take_assigned(worker)[0];
+    let second_attempt = harness.take_assigned(worker)[0];
 
+    // A late report from the first attempt has less work than the stored checkpoint.
     harness.save(worker, first(1), 10);
 
-    harness.lose(worker, second, muster_proto::outcome::Loss::Evicted);
+    harness.lose(worker, second_attempt, muster_proto::outcome::Loss::Evicted);
     assert_eq!(
         harness.take_tasks(worker)[0].body.saved_time(),
         Span::secs(20)
@@ -54,13 +57,15 @@ fn stale_checkpoint_does_not_replace_a_newer_one() {
 fn newer_checkpoint_replaces_one_that_is_still_downloading() {
     let (mut harness, worker) = master_with_running_task(checkpointing_template(0));
     harness.lose(worker, first(1), muster_proto::outcome::Loss::Evicted);
-    let second = harness.take_assigned(worker)[0];
+    let second_attempt = harness.take_assigned(worker)[0];
     let mut harness = harness.restart();
     let worker = harness.connect(&peer(Role::Worker, "w1"));
 
+    // Unlike `save`, `end` leaves the download of the checkpoint unfinished.
     harness.end(worker, first(1), interrupted(Some(checkpoint_at(10))));
-    harness.save(worker, second, 20);
+    harness.save(worker, second_attempt, 20);
 
+    // The worker offers a core and reports that it holds no attempts, so it gets the task again.
     harness.offer(worker, 1);
     harness.list_held(worker, &[]);
     assert_eq!(
@@ -102,7 +107,7 @@ fn progress_resets_the_back_off() {
     let mut attempt = first(1);
     for saved in 1..10 {
         harness.end(worker, attempt, interrupted(None));
-        // The shortest pause is enough each time, because the last attempt but one made progress.
+        // The shortest pause is enough each time, because the `save` below resets the back-off.
         harness.advance(Span::millis(160));
         let next = harness.take_assigned(worker)[0];
         harness.save(worker, next, saved);

@@ -50,7 +50,7 @@ pub(super) fn fill_status(
             peer: peer.clone(),
             time,
         }));
-        // Only report links to children, because each parent reports its own links.
+        // Report the quality of links to children only. A link to a parent is reported there.
         if status.is_below {
             notes.extend(link_quality_notes(peer, link));
         }

@@ -16,7 +16,7 @@ use crate::task_set::TaskRange;
 /// A read-only query from a monitoring client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Inspect {
-    /// A request id that the sender chooses and the reply echoes.
+    /// An id that the asking side chooses and the reply echoes.
     pub ask: u64,
     /// The data that the sender asks for.
     pub question: Question,
@@ -25,7 +25,7 @@ pub struct Inspect {
 /// The reply to an [`Inspect`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InspectReply {
-    /// The id of the request.
+    /// The request's `ask` id.
     pub ask: u64,
     /// The requested data, or `Unavailable`.
     pub answer: Answer,
@@ -36,7 +36,7 @@ pub struct InspectReply {
 pub enum Question {
     /// The [`Overview`], which the master builds without contacting any site.
     Overview,
-    /// The workers at any depth. The query is forwarded to foremen.
+    /// A page of all workers, including the workers below foremen, to which the query is forwarded.
     Workers {
         /// The master whose tasks are listed for each worker. `None` in a user's request, where it
         /// means the receiving master.
@@ -44,8 +44,8 @@ pub enum Question {
         /// The last worker of the previous page.
         after: Option<WorkerKey>,
     },
-    /// A page of the tasks in a range that may be in this phase. The master does not know whether a
-    /// leased task is queued, staging or running, so such a task matches all three phases.
+    /// A page of a range's tasks, filtered by phase. The master does not know whether a leased task
+    /// is queued, staging or running, so a leased task matches all three phases.
     Tasks(TaskRange, Phase),
     /// A page of the tasks in a range that wait in the same queue as the given task.
     TasksQueuedWith(TaskRange, TaskId),
@@ -55,8 +55,8 @@ pub enum Question {
     History(u64),
     /// The lines of the event log that follow a position.
     Events(LogPosition),
-    /// Usage totals by account. The fields are the first hour to include and the number of accounts
-    /// to skip. Since version 12.
+    /// Usage totals by account. The fields are the first hour to include, counted since 1970, and
+    /// the number of accounts to skip. Since version 12.
     Usage(u64, u64),
 }
 

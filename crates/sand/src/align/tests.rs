@@ -1,3 +1,5 @@
+//! Tests the alignment of two DNA fragments.
+
 use proptest::prelude::*;
 
 use super::*;

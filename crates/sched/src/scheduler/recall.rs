@@ -1,14 +1,14 @@
-//! Finds tasks to take back (recall) from one child because another child could start them. This
-//! keeps tasks from waiting while a suitable slot is free (guarantee S1).
+//! Finds tasks to take back (recall) from one child, a worker or foreman, because another child
+//! could start them. This keeps tasks from waiting while a suitable slot is free (guarantee S1).
+//!
+//! For example, a task was *prefetched*: sent in advance to a busy worker, the *holder*, where it
+//! waits for a slot. If another child, the *target*, now has the free resources to start it, the
+//! task is recalled. A recall is only a request, and the holder returns only unstarted tasks.
+//! Targets are searched by *class*, which is a queue of tasks with equal requirements.
 //!
 //! A parent can tell from its own counts whether tasks are waiting at a worker. It cannot tell for
-//! a foreman, whose site also serves other masters. A foreman therefore reports its **backlog**:
-//! the tasks that wait for a slot anywhere below it. A task is recalled only if a specific target
-//! child would start it (see `free_shapes`), and then goes to that target. A recall is only a
-//! request, and the child returns only tasks that have not started.
-//!
-//! A child is a worker or foreman. A class is a queue of tasks with equal requirements. A
-//! prefetched task was sent to a busy child in advance, and waits there for a slot.
+//! a foreman, whose site also serves other masters. A foreman therefore reports its *backlog*: the
+//! tasks that wait for a slot anywhere below it. Foremen on earlier releases send no reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,7 +44,8 @@ impl Scheduler {
     /// for all its waiting tasks, because they were prefetched based on a run time estimate that
     /// has proved wrong.
     ///
-    /// Costs O(children + unstarted tasks), and O(children with free cores) for each of their classes.
+    /// Costs O(children + unstarted tasks), plus O(children with free cores) for each class of
+    /// unstarted tasks.
     pub fn find_recall_candidates(&mut self, limit: usize) -> Vec<Placement> {
         let (mut targets, mut to_recall) = (self.open_children_with_shapes(), Vec::new());
         // Remember the classes that no target can start, to skip their remaining tasks.
@@ -55,9 +56,9 @@ impl Scheduler {
             }
             let child = self.children.get(holder);
             let (id, is_worker) = (child.id, child.kind == ChildKind::Worker);
-            // Each task recalled from a foreman claims a free slot in `targets`. But a foreman that
-            // sends no reports is asked blindly, and most of those tasks are already running and
-            // will not come back. Save `targets` and restore it afterwards, so that the slots
+            // Each task recalled from a foreman claims a free slot in `targets`. Without a report,
+            // however, all of the foreman's tasks are candidates, although most are running and
+            // will not come back. In that case, restore `targets` afterwards, so that the slots
             // remain available for the next child's tasks.
             let saved_targets = (!is_worker && child.report.is_none()).then(|| targets.clone());
             for task in self.candidates_for_recall(holder) {

@@ -1,8 +1,8 @@
 //! The tables of one simulated run, shared by the text, HTML and CSV reports.
 //!
 //! A scenario can reproduce a real system whose results were published. Each entry of
-//! `report.claims` then pairs one `published` value with the simulated value, which is called
-//! `emerged`.
+//! `report.claims` then pairs one `published` value with the value that `emerged` from the
+//! simulation.
 
 use muster_sim::run::{LinkReport, RunReport};
 

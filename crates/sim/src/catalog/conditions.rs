@@ -11,12 +11,11 @@ pub enum CatalogMutant {
     /// Messages are sent before their records are synced, and all records are reported as durable
     /// at once.
     AckBeforeSync,
-    /// A wiped replica rejoins under its old node ID.
+    /// A wiped replica rejoins, and so can vote, under its old node ID.
     VoteAfterWipe,
-    /// A replica that has lost its disk bootstraps a new catalog instead of joining the existing
-    /// one.
+    /// A replica that has lost its disk founds a new catalog instead of joining the existing one.
     FoundAfterWipe,
-    /// A follower redirects its clients to the leader, which they may be unable to reach.
+    /// A follower refers its clients to the leader, which they may be unable to reach.
     ReferToLeader,
 }
 

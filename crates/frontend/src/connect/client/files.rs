@@ -73,7 +73,7 @@ impl FileTransfers {
         self.send(files).await
     }
 
-    /// Uploads the unsubmitted files again after the master has moved.
+    /// Uploads the unsubmitted files again after a failover has moved the master.
     pub(super) async fn resend_unsubmitted(&self) {
         let files: Vec<(Digest, PathBuf)> = self.lock_unsubmitted().clone().into_iter().collect();
         if let Err(ClientError::File { .. } | ClientError::InputChanged { .. }) =
@@ -118,7 +118,7 @@ impl FileTransfers {
         for files in files.chunks(DIGESTS_PER_REQUEST_MAX) {
             let mut tries_left = TRIES_MAX;
             loop {
-                // Each try asks again which files are missing, and so continues where the last one failed.
+                // Each try asks which files are missing, and so continues where the last try ended.
                 let (link, local_store) = self.connect().await?;
                 // The byte offset at which the last interrupted upload was resumed.
                 let resumed_at = self.uploads.resumed_at.load(Ordering::Relaxed);
@@ -126,7 +126,8 @@ impl FileTransfers {
                     Ok(()) => break,
                     Err(failure) => tries_left = back_off_or_fail(failure, tries_left).await?,
                 }
-                // The upload has made progress, so reset the retry budget.
+                // If this try resumed at a new offset, the upload is making progress, so reset the
+                // retry budget.
                 if self.uploads.resumed_at.load(Ordering::Relaxed) != resumed_at {
                     tries_left = TRIES_MAX;
                 }
@@ -214,6 +215,7 @@ impl FileTransfers {
                     ),
                     Some(file),
                 ) => record_failure(file, None),
+                // A library fails only the affected task, whereas a CLI command exits.
                 (error @ ClientError::Transfer(_), Some(file)) if !places.is_for_command() => {
                     record_failure(file, Some(error.to_string()))
                 }
