@@ -61,7 +61,8 @@ fn p7_a_federation_works_through_a_rotation_a_revocation_and_two_weeks_without_i
 
     for &day in &schedule.days {
         hosts.set_day(day);
-        // The outage begins and ends after the tasks of its first and last day.
+        // The host with the federation's key goes down after the tasks of the outage's first day.
+        // It comes back after the tasks of the last day.
         let is_key_host_down = schedule.outage.0 < day && day <= schedule.outage.1;
         if day == schedule.rotation_day {
             federation.rotate();
@@ -78,13 +79,13 @@ fn p7_a_federation_works_through_a_rotation_a_revocation_and_two_weeks_without_i
             },
         );
         if day == schedule.outage.1 {
-            federation.key_master.start();
+            federation.master_on_key_host.start();
         }
         if !is_key_host_down || day == schedule.outage.1 {
             federation.await_renewals();
         }
         if day == schedule.outage.0 {
-            federation.key_master.kill();
+            federation.master_on_key_host.kill();
         }
         println!("day {day}: right results from new workers at {CAMPUSES:?}");
     }
@@ -93,7 +94,7 @@ fn p7_a_federation_works_through_a_rotation_a_revocation_and_two_weeks_without_i
 struct Federation<'a> {
     owner: Host<'a>,
     /// The master on the host that holds the signing key.
-    key_master: Process<'a>,
+    master_on_key_host: Process<'a>,
     campuses: [Host<'a>; 3],
     /// The submitters, Carol and Dave. Dave is revoked during the test.
     people: Vec<Host<'a>>,
@@ -107,7 +108,7 @@ impl<'a> Federation<'a> {
         let mut uids = FIRST_UID..;
         let mut host = |name: &str| hosts.host_of(name, uids.next().filter(|_| has_separate_users));
         let mut owner = host("owner");
-        let mut key_master = owner.start("genome", "master --project genome");
+        let mut master_on_key_host = owner.start("genome", "master --project genome");
         let mut daemons: Vec<Process<'a>> = Vec::new();
         for name in ["c1", "c2", "c3"] {
             let replica = host(name);
@@ -119,7 +120,7 @@ impl<'a> Federation<'a> {
                 .push(replica.start(name, format!("catalog start {}", join.unwrap_or_default())));
         }
         let catalog = Vec::from_iter(daemons.iter().map(|replica| &*replica.address)).join(",");
-        key_master.restart_with_catalog(&catalog);
+        master_on_key_host.restart_with_catalog(&catalog);
         owner.catalog = Some(catalog);
         let bob = host("bob");
         owner.invite(&bob, "--role master --name bob");
@@ -145,7 +146,7 @@ impl<'a> Federation<'a> {
         });
         Federation {
             owner,
-            key_master,
+            master_on_key_host,
             campuses,
             people: people.into(),
             used_workers: BTreeSet::new(),

@@ -68,7 +68,7 @@ pub async fn run(
     ))
 }
 
-/// Path of the event log that [`at_site`] writes, relative to its `dir` argument.
+/// Path of the event log that [`run_at_site`] writes, relative to its `dir` argument.
 pub const SITE_EVENT_LOG: &str = "home/master/events.jsonl";
 
 /// Starts a master and one site in `dir`, uploads `inputs` to the master and runs a task graph.
@@ -78,7 +78,7 @@ pub const SITE_EVENT_LOG: &str = "home/master/events.jsonl";
 ///
 /// # Errors
 /// Fails if the federation does not start or a task fails.
-pub async fn at_site(
+pub async fn run_at_site(
     dir: &Path,
     link: Option<WideAreaLink>,
     category: &str,

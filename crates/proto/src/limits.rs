@@ -6,6 +6,7 @@
 //! Terms used below:
 //!
 //! - A template holds the settings that a group of tasks shares.
+//! - A child is a worker or foreman, as seen by the master or foreman that it connects to.
 //! - An offer lists a child's workers by shape, that is, by cores, memory, disk and GPUs.
 //! - A pool starts workers as batch jobs or over ssh.
 //! - A task is leased ahead if a site receives it before its predecessors have finished.
@@ -31,7 +32,7 @@ pub const PART_BYTES_MAX: usize = 255;
 /// Maximum bytes in all words of a command: the program and its arguments. This exceeds Linux's
 /// usual limit of 2 MiB, because a shell can read a longer command from a file.
 pub const WORDS_BYTES_MAX: usize = 4 << 20;
-/// Maximum bytes in one argument on Linux, including its NUL. Listings and wire version 9 apply
+/// Maximum bytes in one argument on Linux, including its NUL. Task lists and wire version 9 apply
 /// this limit to the whole command line.
 pub const WORD_BYTES_MAX: usize = 128 << 10;
 /// Maximum bytes in the name or value of an environment variable, or in a human-readable message.
@@ -43,8 +44,8 @@ pub const TEXT_BYTES_MAX: usize = 32 << 10;
 pub const PREDECESSORS_MAX: usize = 100_000;
 /// Maximum number of input or output files in a task or template.
 pub const FILES_PER_TASK_MAX: usize = 4_096;
-/// Maximum number of outputs that are returned as separate files. Above this, small outputs are
-/// packed into archives.
+/// Maximum number of outputs before further small outputs are packed into archives. Large outputs
+/// stay separate files up to `LISTED_FILES_MAX`.
 pub const SEPARATE_FILES_MAX: usize = 256;
 /// Maximum number of large inputs that a task lists by name. The same limit applies to outputs.
 /// Further files are packed into archives. Listed files and archives together must stay within
@@ -56,8 +57,8 @@ pub const LISTED_BYTES_MAX: usize = 256 << 10;
 /// Maximum total bytes in the names and destinations of the outputs that a task writes to site
 /// storage. The task's outcome contains this list too.
 pub const DESTINATIONS_BYTES_MAX: usize = 16 << 10;
-/// Maximum number of tasks whose outputs are being written to one site concurrently. The master
-/// relays no further outputs meanwhile.
+/// Maximum number of tasks whose outputs are being written to one site concurrently. At this limit,
+/// the master relays no further outputs.
 pub const WRITING_TASKS_MAX: usize = 32;
 /// How often writing a file to site storage may fail before the task fails. The retry delays add up
 /// to a minute.

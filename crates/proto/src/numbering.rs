@@ -99,7 +99,7 @@ impl Numbering {
     }
 
     /// Returns the greatest number issued before the master was last restored from a backup.
-    pub fn last_before_copy(&self) -> Option<TaskId> {
+    pub fn last_before_restore(&self) -> Option<TaskId> {
         let mut ends = self.issued.iter().rev().map(|range| range.last);
         ends.find(|last| self.is_skipped(TaskId(last.0.saturating_add(1))))
     }

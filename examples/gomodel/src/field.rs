@@ -3,7 +3,7 @@
 //!
 //! Bonds, angles and dihedrals act on two, three and four consecutive beads. Two beads that are
 //! further apart along the chain form a *contact* if they are close in the native structure, and
-//! then attract each other. Otherwise they are *strangers*, and only repel each other.
+//! then attract each other. Otherwise they only repel each other.
 //!
 //! The formula and constants are from Clementi, Nymeyer and Onuchic, J. Mol. Biol. 298:937 (2000),
 //! equation 1. Here r is a distance, t an angle and p a dihedral angle, with native values r0, t0
@@ -14,7 +14,7 @@
 //!   + sum angles    K_t (t - t0)^2                       K_t = 20 eps / rad^2
 //!   + sum dihedrals K_1 (1 - cos d) + K_3 (1 - cos 3d)   d = p - p0, K_1 = eps, K_3 = eps / 2
 //!   + sum contacts  eps (5 (s/r)^12 - 6 (s/r)^10)        s = native distance
-//!   + sum strangers eps (4 A / r)^12                     every other pair
+//!   + sum repulsive eps (4 A / r)^12                     every other pair
 //! ```
 //!
 //! The paper derives contacts from all heavy atoms. Only C-alpha atoms are available here, so a
@@ -27,7 +27,7 @@ pub use pairs::Contact;
 
 use crate::vector::{Vec3, norm, sub};
 use bonded::{Angle, Bond, Dihedral};
-use pairs::Stranger;
+use pairs::RepulsivePair;
 
 /// All force field terms for one protein. Beads are numbered along the chain, from 0.
 pub struct Field {
@@ -35,7 +35,7 @@ pub struct Field {
     angles: Vec<Angle>,
     dihedrals: Vec<Dihedral>,
     contacts: Vec<Contact>,
-    strangers: Vec<Stranger>,
+    repulsive_pairs: Vec<RepulsivePair>,
 }
 
 impl Field {
@@ -54,14 +54,14 @@ impl Field {
                 .map(|i| Dihedral::resting(native, i))
                 .collect(),
             contacts: Vec::new(),
-            strangers: Vec::new(),
+            repulsive_pairs: Vec::new(),
         };
         for first in 0..native.len() {
             for second in first + SEPARATION_MIN..native.len() {
                 if norm(sub(native[first], native[second])) < CONTACT_DISTANCE_MAX {
                     field.contacts.push(Contact::resting(native, first, second));
                 } else {
-                    field.strangers.push(Stranger { first, second });
+                    field.repulsive_pairs.push(RepulsivePair { first, second });
                 }
             }
         }
@@ -94,7 +94,7 @@ impl Field {
             .map(|term| term.apply(beads, forces))
             .sum::<f64>();
         energy += self
-            .strangers
+            .repulsive_pairs
             .iter()
             .map(|term| term.apply(beads, forces))
             .sum::<f64>();

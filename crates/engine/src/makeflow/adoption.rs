@@ -202,7 +202,7 @@ impl Engine<'_> {
         pending: &TaskSet,
     ) -> Result<BTreeMap<u32, AdoptedTask>, CommandError> {
         let mut adopted = BTreeMap::new();
-        let last_task_in_backup = numbering.last_before_copy();
+        let last_task_in_backup = numbering.last_before_restore();
         for number in self.graph.order() {
             let rule = &self.makeflow.rules[number as usize];
             let Some(entry) = logged.get(&fingerprint(self.makeflow, rule)) else {

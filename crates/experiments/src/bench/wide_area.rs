@@ -96,7 +96,7 @@ pub fn run(args: &WideAreaArgs) -> Result<(), CommandError> {
         let mut times = Vec::new();
         for _ in 0..args.rounds {
             let dir = tempfile::tempdir_in(scratch.path()).map_err(SystemError)?;
-            let run = real_run::at_site(dir.path(), Some(link), shape.name(), &layers, &inputs);
+            let run = real_run::run_at_site(dir.path(), Some(link), shape.name(), &layers, &inputs);
             times.push(runtime.block_on(run)?.makespan_s);
         }
         let (seconds, least_seconds) = (

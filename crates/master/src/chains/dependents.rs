@@ -44,7 +44,7 @@ pub(crate) struct Dependents {
     to_check: BTreeSet<Dependency>,
 }
 
-/// The dependents that a check has released from some or all of their dependencies.
+/// The result of checking dependencies: the dependents that no longer wait for at least one range.
 #[derive(Debug, Default)]
 pub(crate) struct Released {
     /// Tasks whose dependencies are all met.
@@ -100,19 +100,20 @@ impl Dependents {
         self.unmet_counts.contains_key(&task)
     }
 
-    /// Returns whether some dependency watches `task`.
+    /// Returns whether the master watches `task`.
     pub fn is_watched(&self, task: TaskId) -> bool {
         self.watched.contains_key(&task)
     }
 
-    /// Returns the dependents for which `task` is watched. Some of them may have ended already.
+    /// Returns the dependents whose first open predecessor is `task`.
+    /// Some of them may have ended already.
     pub fn waiting_for(&self, task: TaskId) -> impl Iterator<Item = TaskId> {
         let watched = self.watched.get(&task).into_iter().flatten();
         let waiting = watched.filter_map(|dependency| self.waiting.get(dependency));
         waiting.flatten().copied()
     }
 
-    /// Schedules a check of the dependencies that watch `task`, which now has an outcome.
+    /// Schedules a check of the dependencies on the watched `task`, which now has an outcome.
     pub fn note_end(&mut self, task: TaskId) {
         self.to_check
             .extend(self.watched.remove(&task).unwrap_or_default());

@@ -1,4 +1,4 @@
-//! Async tasks that accept connections and run links.
+//! Async tasks that accept connections (links) and serve them.
 //!
 //! A peer has a control connection, whose frames go to the event loop, and a bulk connection for
 //! file contents.
@@ -44,8 +44,8 @@ pub(super) enum LinkEvent {
     },
     /// A parent reports that another process is connected under this process's name.
     NameTaken,
-    /// The given foreman reports that it serves another master, which runs with a copy of this
-    /// master's state.
+    /// Split brain: a second master runs with a copy of this master's state. The peer is the
+    /// foreman that reported it.
     OtherCopy(Peer),
     /// Some files of an unfinished transfer are already stored.
     Stored {

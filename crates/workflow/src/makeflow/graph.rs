@@ -27,7 +27,7 @@ pub struct Graph {
 pub enum GraphError {
     /// Two rules produce the same file.
     #[error("{file} is made by two rules: {first} and {second}")]
-    ConflictingInputName {
+    DuplicateProducer {
         file: String,
         first: String,
         second: String,
@@ -51,7 +51,7 @@ impl Graph {
             for output in &rule.outputs {
                 let previous = producers[output.file as usize].replace(number);
                 if let Some(previous) = previous.filter(|previous| *previous != number) {
-                    return Err(GraphError::ConflictingInputName {
+                    return Err(GraphError::DuplicateProducer {
                         file: makeflow.name(output).to_owned(),
                         first: describe(makeflow, previous),
                         second: describe(makeflow, number),

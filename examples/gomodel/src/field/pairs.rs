@@ -41,14 +41,14 @@ impl Contact {
 }
 
 /// A non-native pair, which only repels.
-pub struct Stranger {
+pub struct RepulsivePair {
     /// The bead nearer to the start of the chain.
     pub first: usize,
     /// The bead nearer to the end of the chain.
     pub second: usize,
 }
 
-impl Stranger {
+impl RepulsivePair {
     /// Adds the forces of this term and returns its energy.
     ///
     /// No distance cut-off is used, because a protein of a hundred beads has few pairs and a

@@ -70,14 +70,20 @@ fn each_force_term_matches_its_energy_gradient() {
 #[test]
 fn non_native_forces_match_their_energy_gradient() {
     let (field, beads) = perturbed_hairpin();
-    // Pairs that are not in contact in the native structure (`strangers`) repel each other only at
+    // Pairs that are not in contact in the native structure repel each other only at
     // short range, so move the beads closer together.
     let compressed: Vec<Vec3> = beads
         .iter()
         .map(|bead| crate::vector::scale(0.6, *bead))
         .collect();
     assert_forces_match_gradient(
-        |x, f| field.strangers.iter().map(|term| term.apply(x, f)).sum(),
+        |x, f| {
+            field
+                .repulsive_pairs
+                .iter()
+                .map(|term| term.apply(x, f))
+                .sum()
+        },
         &compressed,
     );
 }
@@ -111,7 +117,10 @@ fn every_non_bonded_pair_has_one_term() {
     let field = Field::of(&ubiquitin());
     // Non-bonded beads are at least 4 apart along the chain, so 76 beads form 72 + 71 + ... + 1
     // pairs.
-    assert_eq!(field.contacts.len() + field.strangers.len(), 72 * 73 / 2);
+    assert_eq!(
+        field.contacts.len() + field.repulsive_pairs.len(),
+        72 * 73 / 2
+    );
 }
 
 #[test]

@@ -203,7 +203,7 @@ async fn run_limit_case(
         fs::write(path, contents).map_err(SystemError)
     })?;
     let Some(foremen) = case.foremen() else {
-        return real_run::at_site(dir, case.link(), "validation", &layers, &inputs).await;
+        return real_run::run_at_site(dir, case.link(), "validation", &layers, &inputs).await;
     };
     let mut federation = ManyWorkers::start(dir, foremen).await?;
     federation.start_workers(MANY_WORKERS).await?;

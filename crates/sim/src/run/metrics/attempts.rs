@@ -72,15 +72,14 @@ pub(in crate::run) enum RunEndKind {
     Killed,
 }
 
-/// The latest attempt of a task without an outcome.
+/// The latest attempt of an unfinished task.
 #[derive(Clone, Copy, Debug)]
 struct OpenAttempt {
     attempt_no: AttemptNo,
     leased_at: Time,
     reached_worker_at: Time,
-    /// The attempt's worker, as `(actor ID, times it had died before the attempt arrived)`. A
-    /// restarted worker keeps its ID, so a higher count in `worker_deaths` shows that it has died
-    /// since.
+    /// The actor ID and the incarnation of the attempt's worker. The incarnation is the number of
+    /// times that the worker had died when the attempt arrived.
     worker: Option<(u32, u32)>,
     ended_at: Option<Time>,
     cores_milli: u32,
@@ -95,7 +94,7 @@ struct OpenAttempt {
     previous: Option<(AttemptNo, LossCause)>,
 }
 
-/// An attempt that is still running.
+/// A run that has started and not yet ended.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ActiveRun {
     pub since: Time,
@@ -141,9 +140,8 @@ pub(super) struct AttemptMetrics {
     /// Sum and sum of squares of the run times of successful results, in seconds.
     pub run_time_sums: (f64, f64),
     pub run_times: Quantiles,
-    /// An attempt is leased, reaches its worker, starts and ends, and its outcome reaches the user.
-    /// A *hop* is the time between two of these events. Holds `(name, distribution)` for each hop
-    /// that `new` lists.
+    /// How long each step (hop) in the life of an attempt takes, for example from its lease to its
+    /// arrival at the worker.
     pub hop_latencies: HopLatencies,
     pub latest_outcome: Time,
     pub first_submit: Option<Time>,
