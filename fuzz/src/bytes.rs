@@ -5,19 +5,20 @@ use std::fs;
 use std::path::Path;
 
 use muster_proto::machine::Record;
-use muster_proto::wire::{Frame, Header};
+use muster_proto::wire::{Frame, Header, VERSIONS};
 use muster_store::journal::{Journal, Limits};
 
-/// Checks that a frame of wire version 1, 8 or 9 is either rejected or round-trips through the
-/// current encoding.
+/// Checks that a frame of any supported wire version is either rejected or round-trips through
+/// the current encoding.
 pub fn frames(input: &[u8]) {
-    for version in [1, 8, 9] {
+    let (oldest, current) = VERSIONS;
+    for version in oldest..=current {
         let Some(frame) = decode_frame(version, input) else {
             continue;
         };
         let mut bytes = Vec::new();
         frame.encode(&mut bytes);
-        assert_eq!(decode_frame(9, &bytes), Some(frame));
+        assert_eq!(decode_frame(current, &bytes), Some(frame));
     }
 }
 

@@ -541,10 +541,12 @@ mod tests {
     #[test]
     fn malformed_frames_are_rejected() {
         for malformed_frame in [
-            // In order: too long, an unknown variant, a truncated `Run`, and an empty frame.
+            // In order: too long, an unknown variant, a truncated `Run`, a `Cancel` with a trailing
+            // byte, and an empty frame.
             &[255, 255, 255, 255][..],
             &[1, 0, 0, 0, 9][..],
             &[4, 0, 0, 0, 1, 7, 0, 0][..],
+            &[4, 0, 0, 0, 2, 7, 0, 0][..],
             &[0, 0, 0, 0][..],
         ] {
             let mut decoder = Decoder::default();

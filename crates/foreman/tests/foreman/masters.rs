@@ -13,9 +13,7 @@ use muster_proto::wire::{
 };
 use muster_proto::{Epoch, Role, TaskId};
 
-use crate::harness::{
-    Harness, MASTER, OTHER, attempt_no, digest, first, peer, ran, reports, summarize,
-};
+use crate::harness::{Harness, MASTER, OTHER, attempt_no, digest, first, peer, reports, summarize};
 
 #[test]
 fn each_master_learns_of_its_own_tasks_only() {
@@ -245,5 +243,4 @@ fn reports_about_the_lease_of_another_child_change_nothing() {
     assert_eq!(summarize(&harness.take_frames(master)).lost, []);
     harness.finish(worker, first(1), &[]);
     assert_eq!(summarize(&harness.take_frames(master)).ran, [first(1)]);
-    assert_eq!(ran(Ok(()), &[]).worker, "w1");
 }

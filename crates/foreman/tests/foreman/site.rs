@@ -531,7 +531,7 @@ fn a_task_is_placed_while_its_input_streams_and_waits_again_if_that_stops() {
 }
 
 #[test]
-fn an_unplaced_attempt_is_lost_when_its_streaming_input_fails() {
+fn an_unplaced_attempt_fails_when_its_streaming_input_fails() {
     let (mut harness, master, worker) = site(1);
     harness.assign(master, MASTER, 1, &[first(1), first(2)], &[9]);
     harness.start_streaming(9);
@@ -604,10 +604,7 @@ fn a_result_waits_at_its_worker_while_the_disk_is_full() {
 
 #[test]
 fn a_foreman_refuses_results_of_unknown_masters() {
-    let (mut harness, master, worker) = site(1);
-    harness.assign(master, MASTER, 1, &[first(1)], &[]);
-    harness.disconnect(worker);
-    // Replace the foreman by one with an empty journal, which has had no task from `MASTER`.
+    // This foreman has had no task from `MASTER`, as if it had lost its journal.
     let mut harness = Harness::new();
     let master = harness.connect_parent("m1");
     let worker = harness.add_worker("w1", 1);

@@ -234,7 +234,10 @@ mod tests {
     fn neighbours_differ_without_colour() {
         for n in 0..COLORS {
             assert_ne!(dash_pattern(n), dash_pattern(n + 1));
-            assert_ne!(n % 4, (n + 1) % 4, "hatches and markers repeat after four");
+            let shape = |series| {
+                format!("{:?}", marker(series, 0.0, 0.0)).replace(&color_class(series), "")
+            };
+            assert_ne!(shape(n), shape(n + 1));
         }
     }
 }

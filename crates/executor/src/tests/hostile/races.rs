@@ -204,8 +204,10 @@ fn run_concurrently(change: impl Fn() + Sync, work: impl FnOnce()) {
                 change();
             }
         });
-        work();
+        // Stop the other thread even if an assertion fails, because the scope waits for it.
+        let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(work));
         is_done.store(true, Ordering::Relaxed);
+        result.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
     });
 }
 
