@@ -156,9 +156,7 @@ def pack(extension: str, directory: str, platform: str | None = None) -> str:
         # Tests install a large debug build many times, and compressing that takes long.
         is_for_tests = "MUSTER_EXTENSION" in os.environ
         method = zipfile.ZIP_STORED if is_for_tests else zipfile.ZIP_DEFLATED
-        # Only a wheel for other hosts is worth the slowest level.
-        level = 9 if "manylinux" in name else None
-        with zipfile.ZipFile(Path(directory) / name, "w", method, compresslevel=level) as wheel:
+        with zipfile.ZipFile(Path(directory) / name, "w", method) as wheel:
             for place, path in sorted(files.items()):
                 digest = base64.urlsafe_b64encode(hashlib.sha256(path.read_bytes()).digest()).rstrip(b"=").decode()
                 lines.append(f"{place},sha256={digest},{path.stat().st_size}\n")

@@ -3,7 +3,7 @@
 Usage: ``cargo xtask release [PROCESSOR...]``
 
 The binaries run on any Linux with glibc 2.28 or newer (manylinux 2.28), because Zig links them
-against that version regardless of this host's glibc. Zig, maturin and SWIG are installed from PyPI
+against that version regardless of this host's glibc. Zig and the other tools are installed from PyPI
 into a virtual environment in the target directory. For cross-compilation, rustup adds the target's
 standard library.
 """
@@ -17,11 +17,12 @@ import shutil
 import subprocess
 import sys
 import venv
+import zipfile
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[3]
 GLIBC = "2.28"
-TOOLS = ["maturin==1.16.0", "ziglang==0.17.1", "cargo-zigbuild==0.24.1", "swig==4.5.1"]
+TOOLS = ["maturin==1.16.0", "ziglang==0.17.1", "cargo-zigbuild==0.24.1", "swig==4.5.1", "zopflipy==1.14"]
 PROCESSORS = ["x86_64", "aarch64"]
 
 
@@ -66,6 +67,9 @@ def build(processor: str, target: Path) -> Path:
     if processor != platform.machine():
         run(["rustup", "target", "add", triple])
     os.environ["PYO3_NO_PYTHON"] = "1"
+    # Link-time optimisation removes the duplicates of generic functions, which makes the downloads
+    # smaller. It is not in the release profile, because it would slow down `cargo install`.
+    os.environ["CARGO_PROFILE_RELEASE_LTO"] = "fat"
     packages = [f"--package={name}" for name in ("muster", "muster-capi", "muster-python")]
     run(["cargo-zigbuild", "zigbuild", "--release", "--locked", "--target", f"{triple}.{GLIBC}", *packages])
     return target / triple / "release"
@@ -82,7 +86,20 @@ def package(built: Path, processor: str, dist: Path) -> tuple[Path, Path]:
     os.chdir(Path(__file__).parents[1])
     backend.place_binary(str(built / "muster"))
     tag = f"manylinux_{GLIBC.replace('.', '_')}_{processor}"
-    return packed, dist / backend.pack(str(built / "lib_core.so"), str(dist), tag)
+    wheel = dist / backend.pack(str(built / "lib_core.so"), str(dist), tag)
+    recompress(wheel)
+    return packed, wheel
+
+
+def recompress(wheel: Path) -> None:
+    """Rewrites the wheel with Zopfli, which is slow but compresses a few percent better than zlib."""
+    import zopfli
+
+    draft = wheel.with_suffix(".new")
+    with zipfile.ZipFile(wheel) as source, zopfli.ZipFile(draft, "w", iterations=2) as target:
+        for entry in source.infolist():
+            target.writestr(entry, source.read(entry))
+    draft.replace(wheel)
 
 
 def run(words: list[str]) -> None:
