@@ -600,6 +600,9 @@ impl Collector<'_> {
                 Ok(Err(_)) => {
                     self.dropped.push(DroppedFile::special(link.name));
                 }
+                Err(error) if error.kind() == io::ErrorKind::FileTooLarge => {
+                    return Err(ExitReason::TooMuchOutput);
+                }
                 Err(error) => return Err(store_failure(link.name.as_str(), &error)),
             }
         }
@@ -636,6 +639,10 @@ impl Collector<'_> {
         if kind != FileType::RegularFile {
             return Ok(Err(MissingReason::Link));
         }
+        if stat.st_size as u64 > self.bytes_left || self.listed_count() >= FILES_PER_TASK_MAX {
+            return Err(io::ErrorKind::FileTooLarge.into());
+        }
+        self.bytes_left -= stat.st_size as u64;
         let path = format!("/proc/self/fd/{}", file.as_raw_fd());
         let imported = self.sources.store.import(path.as_ref());
         let (digest, bytes) = imported.map_err(io::Error::from)?;

@@ -341,6 +341,18 @@ fn outputs_beyond_the_limit_fail_the_run() {
 }
 
 #[test]
+fn files_behind_links_count_towards_the_output_limit() {
+    let world = World::new("linked-bytes");
+    let mut supervisor = world.supervisor(0);
+    let mut run = with_outputs(sh("echo 12345 > x; ln -s x a; ln -s x b"), &["a", "b"]);
+    run.output_bytes_max = 12;
+    assert_eq!(supervisor.run(&run).outputs.len(), 2);
+    run.output_bytes_max = 11;
+    assert_eq!(supervisor.run(&run).reason, ExitReason::TooMuchOutput);
+    world.close();
+}
+
+#[test]
 fn a_task_in_a_namespace_cannot_signal_its_supervisor() {
     if crate::sys::create_signal_scope().is_none() {
         return skip(
