@@ -159,7 +159,8 @@ fn write_entry(
 }
 
 fn attributes_of(entry: &mut Entry<'_, impl Read>) -> io::Result<FileAttributes> {
-    let mut modified_ns = i64::try_from(entry.header().mtime()?).unwrap_or(0) * 1_000_000_000;
+    let modified_s = i64::try_from(entry.header().mtime()?).unwrap_or(0);
+    let mut modified_ns = modified_s.saturating_mul(1_000_000_000);
     for extension in entry.pax_extensions()?.into_iter().flatten().flatten() {
         if extension.key_bytes() == b"mtime"
             && let Some(precise_ns) = muster_store::archive::parse_time(extension.value_bytes())

@@ -4,6 +4,7 @@
 //! `ResultPlaces` picks another name if the file would overwrite a user's edit or another result.
 
 mod direct_outputs;
+mod link_target;
 mod replaced_access;
 mod resumable;
 
@@ -220,14 +221,14 @@ impl DownloadDir {
         target: &[u8],
         task: TaskId,
     ) -> io::Result<()> {
-        if !stays_inside(name, target) {
-            return Err(io::Error::other("it leads out of the directory"));
-        }
         let (parent, file_name) = name
             .as_str()
             .rsplit_once('/')
             .unwrap_or(("", name.as_str()));
         let dir = self.open_or_create_dir(parent)?;
+        if !link_target::stays_inside(&self.path, &path_of(name), target) {
+            return Err(io::Error::other("it leads out of the directory"));
+        }
         let file_name = os_text::decode(file_name);
         if rustix::fs::readlinkat(&dir, &*file_name, Vec::new())
             .is_ok_and(|existing_target| existing_target.as_bytes() == target)
@@ -466,19 +467,6 @@ fn has_default_mode(attributes: FileAttributes) -> bool {
     matches!(attributes.mode, 0o666 | 0o777)
 }
 
-/// Whether the symbolic link `name` points inside the download directory. `..` is allowed only at
-/// the start of `target`, because after another link it could lead anywhere.
-fn stays_inside(name: &RelPath, target: &[u8]) -> bool {
-    let parts = target
-        .split(|byte| *byte == b'/')
-        .filter(|part| !matches!(*part, b"" | b"."));
-    let parts: Vec<&[u8]> = parts.collect();
-    let levels = parts.iter().take_while(|part| **part == b"..").count();
-    !target.starts_with(b"/")
-        && !parts[levels..].contains(&&b".."[..])
-        && levels < name.parts().count()
-}
-
 fn open_directory(base: impl AsFd, path: &OsStr) -> io::Result<OwnedFd> {
     let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;
     Ok(openat(base, path, flags, Mode::empty())?)
@@ -653,6 +641,28 @@ mod tests {
         ] {
             assert!(link(name, target).is_err(), "{name}");
         }
+    }
+
+    #[test]
+    fn task_symlinks_cannot_leave_the_directory_through_other_links() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let root = open(&dir.path().join("root")).expect("a root");
+        let link = |name: &str, target: &[u8]| {
+            root.create_link(&RelPath::new(name).expect("a name"), target, TaskId(1))
+        };
+        link("here", b".").expect("a link");
+        assert!(link("here/up", b"..").is_err());
+        assert!(link("here/d/up", b"../../new").is_err());
+        link("here/d/up", b"../new").expect("a link that stays inside");
+
+        // The user keeps both `in` and `out` on another disk, so the link still finds its target.
+        for name in ["in", "out"] {
+            let elsewhere = dir.path().join("scratch").join(name);
+            fs::create_dir_all(&elsewhere).expect("a directory");
+            symlink(elsewhere, dir.path().join("root").join(name)).expect("a link");
+        }
+        link("out/x", b"../in/x").expect("a link between the user's directories");
+        assert!(link("out/up", b"..").is_err());
     }
 
     #[test]
