@@ -40,11 +40,17 @@ impl SubmissionLog {
         path: &Path,
         pending: &TaskSet,
     ) -> io::Result<(SubmissionLog, BTreeMap<TaskId, LoggedSubmission>)> {
-        let file = OpenOptions::new().append(true).create(true).open(path)?;
+        let mut file = OpenOptions::new().append(true).create(true).open(path)?;
         if pending.is_empty() {
             file.set_len(0)?;
         }
-        let (text, mut tasks) = (fs::read_to_string(path)?, empty_entries(pending));
+        // A crash or a full disk can cut the last line short, even within a character. End that
+        // line, so that the next entry does not become part of it.
+        let bytes = fs::read(path)?;
+        if bytes.last().is_some_and(|byte| *byte != b'\n') {
+            file.write_all(b"\n")?;
+        }
+        let (text, mut tasks) = (String::from_utf8_lossy(&bytes), empty_entries(pending));
         // The last line for a task wins.
         tasks.extend(
             text.lines()
@@ -130,4 +136,28 @@ fn parse_line(line: &str) -> Option<(TaskId, LoggedSubmission)> {
         has_key: line["has_key"] == true,
     };
     Some((TaskId(line["task"].as_u64()?), entry))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_half_written_line_loses_no_other_entry() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("log");
+        let pending = TaskSet::from_iter([(TaskId(1), TaskId(2))]);
+        let entry = |task: u64| json!({"task": task, "outputs": [], "note": "Zürich"});
+        let whole = format!("{}\n{}\n", entry(1), entry(2));
+        // Cut the second line after each byte, including the first byte of `ü`.
+        for length in whole.len() / 2..whole.len() {
+            fs::write(&path, &whole.as_bytes()[..length]).expect("a file");
+            let (mut log, _) = SubmissionLog::open(&path, &pending).expect("the log opens");
+            log.write([entry(2)].into_iter()).expect("written");
+
+            let (_, tasks) = SubmissionLog::open(&path, &pending).expect("the log opens again");
+            let notes = Vec::from_iter(tasks.values().map(|task| task.note.as_deref()));
+            assert_eq!(notes, [Some("Zürich"); 2], "cut after {length} bytes");
+        }
+    }
 }
