@@ -76,11 +76,15 @@ impl LocalSites {
         let (started_sender, started_receiver) = mpsc::sync_channel(1);
         let thread = thread::Builder::new().name("muster-sites".to_owned());
         let thread = thread.spawn(move || supervise(&plan, &thread_control, &started_sender))?;
-        started_receiver
-            .recv()
-            .map_err(|_| io::ErrorKind::BrokenPipe)??;
-        let thread = Some(thread);
-        Ok(LocalSites { control, thread })
+        // If the first start fails, dropping `sites` stops the thread from trying again.
+        let sites = LocalSites {
+            control,
+            thread: Some(thread),
+        };
+        let started = started_receiver.recv();
+        drop(started_receiver);
+        started.map_err(|_| io::ErrorKind::BrokenPipe)??;
+        Ok(sites)
     }
 
     /// Stops the foremen and workers, and waits until they have exited.
