@@ -80,6 +80,21 @@ fn jx_refuses_logical_operators_on_numbers() {
 }
 
 #[test]
+fn jx_schema_names_the_types_of_fields() {
+    for text in [
+        r#"schema({"a": 1, "b": []})"#,
+        r#"schema([{"a": 1, "b": []}])"#,
+    ] {
+        let schema = jx::evaluate(text, &Variables::new(), &NoFiles, jx::Decimals::default());
+        assert_eq!(
+            schema.ok(),
+            Some(json!({"a": "integer", "b": "array"})),
+            "{text}"
+        );
+    }
+}
+
+#[test]
 fn dependency_cycle_is_rejected() {
     let makeflow =
         parse_workflow("a: b\n\tcp b a\nb: a\n\tcp a b\n").expect("the workflow is valid");

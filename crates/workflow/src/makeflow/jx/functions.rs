@@ -251,11 +251,7 @@ fn call_collection_function(
             Ok(fields.iter().map(pair).collect())
         }
         ("schema", [Value::Array(list)]) => Ok(schema(list)),
-        ("schema", [Value::Object(fields)]) => {
-            let kinds = fields.iter();
-            let kinds = kinds.map(|(name, value)| (name.clone(), kind_of(value).into()));
-            Ok(Value::object(kinds.collect()))
-        }
+        ("schema", [object @ Value::Object(_)]) => Ok(schema(std::slice::from_ref(object))),
         _ => return None,
     })
 }
