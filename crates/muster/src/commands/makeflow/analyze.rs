@@ -1,7 +1,9 @@
 //! `makeflow_analyze`: checks a workflow, and lists its input and output files.
 
 use std::fs;
-use std::path::PathBuf;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Component, Path, PathBuf};
 
 use clap::Args;
 use muster_engine::makeflow::{default_log, read_workflow};
@@ -67,11 +69,8 @@ pub fn analyze(args: &AnalyzeArgs) -> Result<ExitCode, CommandError> {
     if let Some(directory) = &args.bundle_dir {
         lines.push(args.file.display().to_string());
         for name in &lines {
-            let destination = directory.join(name.trim_start_matches('/'));
-            let parent = destination.parent().unwrap_or(directory);
-            let copied =
-                fs::create_dir_all(parent).and_then(|()| fs::copy(local_path(name), &destination));
-            copied.map_err(|source| FileError::new(local_path(name), source))?;
+            let file = local_path(name);
+            copy_into_bundle(&file, directory).map_err(|source| FileError::new(file, source))?;
         }
         return print(&format!(
             "{} holds the workflow and its files\n",
@@ -86,4 +85,52 @@ pub fn analyze(args: &AnalyzeArgs) -> Result<ExitCode, CommandError> {
     }
     lines.push(String::new());
     print(&lines.join("\n"))
+}
+
+/// Copies `file` to the same path below `bundle`.
+fn copy_into_bundle(file: &Path, bundle: &Path) -> io::Result<()> {
+    let mut relative = PathBuf::new();
+    for part in file.components() {
+        if let Component::Normal(name) = part {
+            relative.push(name);
+        } else if part == Component::ParentDir && !relative.pop() {
+            return Err(io::Error::other(
+                "its copy would be outside the bundle; use a path without `..`",
+            ));
+        }
+    }
+    let destination = bundle.join(file.strip_prefix("/").unwrap_or(file));
+    let inode = |path: &Path| {
+        path.metadata()
+            .map(|metadata| (metadata.dev(), metadata.ino()))
+    };
+    fs::create_dir_all(destination.parent().unwrap_or(bundle))?;
+    // Copying a file onto itself would empty it.
+    if inode(&destination).ok() != Some(inode(file)?) {
+        fs::copy(file, &destination)?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bundling_damages_no_file() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (file, bundle) = (dir.path().join("data"), dir.path().join("bundle"));
+        fs::write(&file, "contents").expect("a file");
+
+        copy_into_bundle(&file, &bundle).expect("a copy");
+        // With the bundle `/`, an absolute path is its own destination.
+        copy_into_bundle(&file, Path::new("/")).expect("nothing to copy");
+        let error = copy_into_bundle(Path::new("../data"), &bundle).expect_err("a refusal");
+
+        assert!(error.to_string().contains("outside the bundle"), "{error}");
+        let copy = bundle.join(file.strip_prefix("/").expect("an absolute path"));
+        for path in [copy, file] {
+            assert_eq!(fs::read(path).expect("a file"), b"contents");
+        }
+    }
 }
