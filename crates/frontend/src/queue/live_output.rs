@@ -29,7 +29,7 @@ pub enum OutputReceiver {
     /// A local file to which the output is copied.
     File(PathBuf),
     /// The program that uses the queue, which collects the output with
-    /// [`QueueState::take_written`].
+    /// [`QueueState::take_live_output`].
     Program,
 }
 
