@@ -26,7 +26,7 @@ use crate::matrix::{Matrix, MatrixFormat};
 use crate::result_file::ResultWriter;
 use crate::{Place, Reporter, Unsupported};
 
-use compare::{CompareFunction, parse_results, read_block, write_block};
+use compare::{CompareFunction, PairResult, parse_results, read_block, write_block};
 use sets::Sets;
 
 /// The options of an all-pairs comparison.
@@ -116,8 +116,8 @@ pub fn run(options: &AllPairsOptions, reporter: &dyn Reporter) -> Result<ExitCod
     }
     // `open` counts the pairs that still need comparing, and `take` marks a pair as done.
     let total = pairs.open();
-    for (column, row, _) in sets.results(&previous_results) {
-        pairs.take(column, row);
+    for pair in sets.results(&previous_results) {
+        pairs.take(pair.column, pair.row);
     }
     if pairs.open() < total {
         let done_count = total - pairs.open();
@@ -176,9 +176,10 @@ fn build_matrix(sets: &Sets, text: &[u8], is_symmetric: bool) -> Matrix {
     });
     let width = sets.members[1].len();
     let mut cells = vec![None; sets.members[0].len() * width];
-    for (first, second, result) in sets.results(text) {
-        let result = String::from_utf8_lossy(result).replace(char::from(NEWLINE_PLACEHOLDER), "\n");
-        cells[first * width + second] = Some(result);
+    for pair in sets.results(text) {
+        let result =
+            String::from_utf8_lossy(pair.text).replace(char::from(NEWLINE_PLACEHOLDER), "\n");
+        cells[pair.column * width + pair.row] = Some(result);
     }
     // In a symmetric comparison, fill each missing cell (a, b) from its mirror (b, a). That needs
     // the index of file b in the first set, and the index of file a in the second set.
@@ -392,7 +393,12 @@ impl AllPairsRun<'_> {
         let used_members = members_of(&block);
         let mut text = Vec::new();
         let mut done = 0;
-        for (column, row, result) in parse_results(&end.stdout) {
+        for PairResult {
+            column,
+            row,
+            text: result,
+        } in parse_results(&end.stdout)
+        {
             // A worker numbers only the members of its block, so map its numbers back to the set.
             let find_member = |set: usize, number: usize| {
                 let member = if self.options.place.is_local() {

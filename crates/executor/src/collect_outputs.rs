@@ -462,7 +462,8 @@ impl Collector<'_> {
         name: &RelPath,
         output: &OutputFile,
     ) -> Result<Result<EntryKind, MissingReason>, ExitReason> {
-        let file_name = os_text::decode(split_name(name.as_str()).1);
+        let (_, file_name) = split_name(name.as_str());
+        let file_name = os_text::decode(file_name);
         let stat = match rustix::fs::statat(dir, &*file_name, AtFlags::SYMLINK_NOFOLLOW) {
             Ok(stat) => stat,
             // An earlier declaration of the same file has moved it into the store.

@@ -54,30 +54,42 @@ pub fn kept_variables_path(sandbox: &Path) -> PathBuf {
 
 /// Returns the most recent kept sandbox of `task` below `dir`, if any.
 pub fn find_kept_sandbox(dir: &Path, task: u64) -> Option<PathBuf> {
-    let sandboxes = list_kept_sandboxes(dir).filter(|(task_id, ..)| *task_id == task);
-    let (.., path) = sandboxes.max_by_key(|(_, expires_ms, _)| *expires_ms)?;
-    Some(path)
+    let sandboxes = list_kept_sandboxes(dir).filter(|sandbox| sandbox.task == task);
+    let newest = sandboxes.max_by_key(|sandbox| sandbox.expires_ms)?;
+    Some(newest.path)
 }
 
 /// Removes the expired sandboxes below `dir`.
 pub fn remove_expired(dir: &Path) {
     let now_ms = wall_ms();
-    for (_, expires_ms, path) in list_kept_sandboxes(dir) {
-        if expires_ms <= now_ms {
+    for sandbox in list_kept_sandboxes(dir) {
+        if sandbox.expires_ms <= now_ms {
             // Ignore errors, because another worker may be removing the same sandbox.
-            drop(fs::remove_file(kept_variables_path(&path)));
-            drop(fs::remove_dir_all(path));
+            drop(fs::remove_file(kept_variables_path(&sandbox.path)));
+            drop(fs::remove_dir_all(sandbox.path));
         }
     }
 }
 
-/// Lists the task ID, expiry (Unix time in milliseconds) and path of each sandbox below `dir`.
-fn list_kept_sandboxes(dir: &Path) -> impl Iterator<Item = (u64, u64, PathBuf)> + use<> {
+/// A copy of a failed task's sandbox.
+struct KeptSandbox {
+    task: u64,
+    /// When the copy may be removed, as a Unix time.
+    expires_ms: u64,
+    path: PathBuf,
+}
+
+/// Lists the sandboxes below `dir`.
+fn list_kept_sandboxes(dir: &Path) -> impl Iterator<Item = KeptSandbox> + use<> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     entries.filter_map(|entry| {
         let name = entry.file_name();
         let (task, expires_ms) = name.to_str()?.split_once('-')?;
-        Some((task.parse().ok()?, expires_ms.parse().ok()?, entry.path()))
+        Some(KeptSandbox {
+            task: task.parse().ok()?,
+            expires_ms: expires_ms.parse().ok()?,
+            path: entry.path(),
+        })
     })
 }
 

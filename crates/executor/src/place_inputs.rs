@@ -292,11 +292,11 @@ impl Sandbox {
             let _ = store.repair_permissions(*digest, *file_use);
         }
         let is_suspect = |(object_key, stamp_before): &(&ObjectKey, &Option<Stamp>)| {
-            // The key is the file's digest and its `FileUse`.
-            if store.is_sealed(object_key.0, object_key.1) {
+            let (digest, file_use) = **object_key;
+            if store.is_sealed(digest, file_use) {
                 return false;
             }
-            let current_stamp = store.stamp(object_key.0, object_key.1);
+            let current_stamp = store.stamp(digest, file_use);
             let cutoff_ms = i128::from(staged_ms.saturating_sub(FILE_TIME_SLACK_MS));
             let is_old_enough =
                 |current_stamp: Stamp| current_stamp.mtime_ns / 1_000_000 < cutoff_ms;

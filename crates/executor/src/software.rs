@@ -45,8 +45,17 @@ use super::unpack::Unpacker;
 pub(super) struct SoftwareDir {
     path: PathBuf,
     slot: u32,
-    /// The software that the last run used, and the lock that prevents its removal.
-    current: Option<(Digest, Software, Option<File>)>,
+    /// The software that the last run used.
+    current: Option<SoftwareInUse>,
+}
+
+/// Software that a slot has prepared and keeps for its next run.
+#[derive(Debug)]
+struct SoftwareInUse {
+    digest: Digest,
+    software: Software,
+    /// The lock that prevents the removal of an unpacked environment.
+    _use_lock: Option<File>,
 }
 
 /// Software that is ready for use.
@@ -96,10 +105,10 @@ impl SoftwareDir {
         input: &InputFile,
     ) -> Result<Preparation, ExitReason> {
         let digest = input.file.digest;
-        if let Some((current_digest, software, _)) = &self.current
-            && *current_digest == digest
+        if let Some(current) = &self.current
+            && current.digest == digest
         {
-            return Ok(Preparation::Ready(software.clone()));
+            return Ok(Preparation::Ready(current.software.clone()));
         }
         self.current = None;
         let to_exit_reason = |error: &dyn ToString| ExitReason::StagingFailed {
@@ -117,7 +126,11 @@ impl SoftwareDir {
                 .separate_path(digest)
                 .map_err(|error| to_exit_reason(&error))?,
         );
-        self.current = Some((digest, software.clone(), None));
+        self.current = Some(SoftwareInUse {
+            digest,
+            software: software.clone(),
+            _use_lock: None,
+        });
         Ok(Preparation::Ready(software))
     }
 
@@ -139,7 +152,11 @@ impl SoftwareDir {
         }
         if is_complete(&environment_dir) {
             let software = Software::Environment(environment_dir);
-            self.current = Some((digest, software.clone(), Some(use_lock)));
+            self.current = Some(SoftwareInUse {
+                digest,
+                software: software.clone(),
+                _use_lock: Some(use_lock),
+            });
             return Ok(Preparation::Ready(software));
         }
         let unpack_lock = open_lock(&environment_dir, UNPACK_LOCK).map_err(to_exit_reason)?;

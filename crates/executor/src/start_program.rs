@@ -311,7 +311,7 @@ fn merge_environment<'a>(
         .chain(muster_dirs)
     {
         match merged.iter_mut().find(|(existing, _)| *existing == name) {
-            Some(existing) => existing.1 = value,
+            Some((_, old_value)) => *old_value = value,
             None => merged.push((name, value)),
         }
     }

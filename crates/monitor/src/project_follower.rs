@@ -29,8 +29,16 @@ pub struct ProjectFollower {
     project: RefCell<LiveProject>,
     overview_poll: Poll,
     status_poll: Poll,
-    /// `(number of failed tasks, the master's clock in ms)` at the last `fetch_failures` request.
-    last_failures_fetch: Cell<(u64, u64)>,
+    last_failures_fetch: Cell<FailuresFetch>,
+}
+
+/// The project's state at a `fetch_failures` request.
+#[derive(Clone, Copy, Debug, Default)]
+struct FailuresFetch {
+    /// The number of failed tasks.
+    failed: u64,
+    /// The time on the master's clock.
+    at_ms: u64,
 }
 
 impl ProjectFollower {
@@ -192,11 +200,12 @@ impl ProjectFollower {
             self.project().phases().failed,
             self.project().overview.at_ms,
         );
-        let (previous_failed, previous_ms) = self.last_failures_fetch.get();
-        if failed != previous_failed && at_ms.abs_diff(previous_ms) >= FAILURES_INTERVAL_MS {
+        let previous = self.last_failures_fetch.get();
+        if failed != previous.failed && at_ms.abs_diff(previous.at_ms) >= FAILURES_INTERVAL_MS {
             let failures = client.failures().await?.unwrap_or_default();
             self.project.borrow_mut().failures = failures;
-            self.last_failures_fetch.set((failed, at_ms));
+            self.last_failures_fetch
+                .set(FailuresFetch { failed, at_ms });
         }
         Ok(())
     }

@@ -106,10 +106,11 @@ async fn list(
     filter: &TaskListFilter,
     range: TaskRange,
 ) -> Result<Option<Vec<TaskRecord>>, ClientError> {
+    let (first, last) = range;
     match (filter.queued_with, filter.phase_filter) {
         (Some(task_in_queue), _) => client.list_queue(range, task_in_queue).await,
         (None, PhaseFilter::In(phase)) => client.list_phase(range, phase).await,
-        (None, PhaseFilter::All | PhaseFilter::Open) => client.list_tasks(range.0, range.1).await,
+        (None, PhaseFilter::All | PhaseFilter::Open) => client.list_tasks(first, last).await,
     }
 }
 
@@ -133,12 +134,9 @@ pub(crate) async fn describe_task(
         .as_mut()
         .filter(|record| record.state == TaskState::Running)
     {
-        let tails = (
-            tail(client, task, OutputSource::Stdout),
-            tail(client, task, OutputSource::Stderr),
-        );
-        let (places, stdout, stderr) =
-            tokio::try_join!(TaskPlaces::query(client), tails.0, tails.1)?;
+        let stdout = tail(client, task, OutputSource::Stdout);
+        let stderr = tail(client, task, OutputSource::Stderr);
+        let (places, stdout, stderr) = tokio::try_join!(TaskPlaces::query(client), stdout, stderr)?;
         places.fill_in(record);
         details.output = LiveOutput { stdout, stderr };
     }

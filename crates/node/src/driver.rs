@@ -161,7 +161,8 @@ impl ProjectRules {
 impl Parents {
     /// Returns rules that allow all projects.
     pub(crate) fn all_projects() -> watch::Receiver<ProjectRules> {
-        watch::channel(ProjectRules::default()).1
+        let (_, rules) = watch::channel(ProjectRules::default());
+        rules
     }
 
     /// Returns a list that never changes.

@@ -67,8 +67,8 @@ pub struct History {
     pub categories: BTreeMap<String, TaskStats>,
     /// Failed tasks, grouped by failure pattern.
     pub failures: FailureGroups,
-    /// A min-heap of the slowest tasks: run time in milliseconds, task ID and description.
-    slowest: BinaryHeap<Reverse<(u64, u64, String)>>,
+    /// A min-heap of the slowest tasks.
+    slowest: BinaryHeap<Reverse<SlowTask>>,
     /// The number of lines that could not be parsed.
     pub unreadable_lines: u64,
 }
@@ -96,12 +96,12 @@ pub struct TaskStats {
     pub hosts: BTreeSet<String>,
 }
 
-/// One of the longest-running tasks.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// One of the longest-running tasks. Tasks are ordered by run time first.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SlowTask {
-    pub task: u64,
     /// The run time in milliseconds.
     pub wall_ms: u64,
+    pub task: u64,
     /// The site, host and command.
     pub description: String,
 }
@@ -238,8 +238,8 @@ impl History {
         self.people.add_ended(record, core_s);
         self.failures.add_ended(record);
         let wall_ms = record.wall.0 / 1_000;
-        // The top of the heap is the fastest listed task, and `.0.0` is its run time.
-        let is_slow = |shortest: &Reverse<(u64, u64, String)>| shortest.0.0 < wall_ms;
+        // The top of the heap is the fastest listed task.
+        let is_slow = |Reverse(shortest): &Reverse<SlowTask>| shortest.wall_ms < wall_ms;
         if self.slowest.len() < SLOWEST_MAX || self.slowest.peek().is_some_and(is_slow) {
             let description = format!(
                 "{}/{}: {}",
@@ -247,8 +247,11 @@ impl History {
                 record.host,
                 record.shown_command().join(" ")
             );
-            self.slowest
-                .push(Reverse((wall_ms, record.task.0, description)));
+            self.slowest.push(Reverse(SlowTask {
+                wall_ms,
+                task: record.task.0,
+                description,
+            }));
             if self.slowest.len() > SLOWEST_MAX {
                 self.slowest.pop();
             }
@@ -257,17 +260,9 @@ impl History {
 
     /// Returns the longest-running tasks, longest first.
     pub fn slowest(&self) -> Vec<SlowTask> {
-        let mut slowest: Vec<&(u64, u64, String)> =
-            self.slowest.iter().map(|slow| &slow.0).collect();
-        slowest.sort_by_key(|(wall_ms, task, _)| (Reverse(*wall_ms), *task));
-        let tasks = slowest
-            .into_iter()
-            .map(|(wall_ms, task, description)| SlowTask {
-                task: *task,
-                wall_ms: *wall_ms,
-                description: description.clone(),
-            });
-        tasks.collect()
+        let mut slowest: Vec<&SlowTask> = self.slowest.iter().map(|slow| &slow.0).collect();
+        slowest.sort_by_key(|slow| (Reverse(slow.wall_ms), slow.task));
+        slowest.into_iter().cloned().collect()
     }
 
     /// Returns notes for the reader of a report, mainly about tasks that the counts and tables

@@ -6,11 +6,18 @@ use std::io::{self, Write};
 use crate::align::{Alignment, AlignmentStep, ScoreMatrix};
 use crate::reads::LETTERS;
 
-/// Returns `(a_hang, b_hang, is_contained)`. In Celera's terms, the a-hang is how much later the
-/// second read starts than the first, and the b-hang is how much later it ends. For example, reads
-/// that cover the bases 0..16 and 8..20 have the hangs 8 and 4. `is_contained` is true if one read
-/// lies entirely within the other.
-fn overhangs(alignment: &Alignment) -> (i32, i32, bool) {
+/// How two reads overlap, in Celera's terms. For example, reads that cover the bases 0..16 and
+/// 8..20 have the hangs 8 and 4.
+struct Overhangs {
+    /// How much later the second read starts than the first.
+    a_hang: i32,
+    /// How much later the second read ends than the first.
+    b_hang: i32,
+    /// Whether one read lies entirely within the other.
+    is_contained: bool,
+}
+
+fn overhangs(alignment: &Alignment) -> Overhangs {
     let ([first_start, second_start], [first_end, second_end]) = (alignment.starts, alignment.ends);
     // The number of bases in each read after the aligned region.
     let [first_rest, second_rest] =
@@ -22,17 +29,29 @@ fn overhangs(alignment: &Alignment) -> (i32, i32, bool) {
         } else {
             second_rest
         };
-        (a_hang, b_hang, first_rest >= second_rest)
+        Overhangs {
+            a_hang,
+            b_hang,
+            is_contained: first_rest >= second_rest,
+        }
     } else if first_start <= second_start && first_end <= second_end {
         // The second read is on the left.
-        (-a_hang, -first_rest, second_rest >= first_rest)
+        Overhangs {
+            a_hang: -a_hang,
+            b_hang: -first_rest,
+            is_contained: second_rest >= first_rest,
+        }
     } else {
         let b_hang = if second_rest == 0 {
             -first_rest
         } else {
             second_rest
         };
-        (a_hang, b_hang, false)
+        Overhangs {
+            a_hang,
+            b_hang,
+            is_contained: false,
+        }
     }
 }
 
@@ -47,7 +66,11 @@ pub fn write_message(
     names: [&[u8]; 2],
     is_reverse: bool,
 ) -> io::Result<()> {
-    let (a_hang, b_hang, is_contained) = overhangs(alignment);
+    let Overhangs {
+        a_hang,
+        b_hang,
+        is_contained,
+    } = overhangs(alignment);
     let length =
         (alignment.ends[0] - alignment.starts[0]).min(alignment.ends[1] - alignment.starts[1]);
     output.write_all(b"{OVL\nafr:")?;
@@ -70,7 +93,7 @@ pub fn write_line(
     names: [&[u8]; 2],
     is_reverse: bool,
 ) -> io::Result<()> {
-    let (a_hang, b_hang, _) = overhangs(alignment);
+    let Overhangs { a_hang, b_hang, .. } = overhangs(alignment);
     output.write_all(names[0])?;
     output.write_all(b" ")?;
     output.write_all(names[1])?;

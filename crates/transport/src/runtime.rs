@@ -204,7 +204,8 @@ impl<T> PerProcess<T> {
         let (process, mut value) = (std::process::id(), lock(&self.value));
         // After a fork, leak the parent's value, whose threads do not exist in this process.
         std::mem::forget(value.take_if(|(owner, _)| *owner != process));
-        access(&mut value.get_or_insert_with(|| (process, (self.create)())).1)
+        let (_, current) = value.get_or_insert_with(|| (process, (self.create)()));
+        access(current)
     }
 }
 

@@ -8,11 +8,18 @@ use std::collections::BTreeSet;
 #[derive(Clone, Debug)]
 pub struct Wavefront {
     width: usize,
-    /// For each row, the pair `(known, claimed)`. For example, `(3, 5)` means that columns 0 to 2
-    /// have values, and columns 3 and 4 are being computed. In an idle row, both numbers are equal.
-    rows: Vec<(usize, usize)>,
+    rows: Vec<RowProgress>,
     /// Rows in which a cell may be ready.
     ready: BTreeSet<usize>,
+}
+
+/// How far a row has been computed. In an idle row, both numbers are equal.
+#[derive(Clone, Copy, Debug)]
+struct RowProgress {
+    /// The columns `0..known` have values.
+    known: usize,
+    /// The columns `known..claimed` are being computed.
+    claimed: usize,
 }
 
 /// A rectangle of cells that are computed together.
@@ -31,7 +38,10 @@ impl Wavefront {
     pub fn new(width: usize, height: usize, is_known: impl Fn(usize, usize) -> bool) -> Wavefront {
         let known = |y| {
             let known = (0..=width).take_while(|x| is_known(*x, y)).count();
-            (known, known)
+            RowProgress {
+                known,
+                claimed: known,
+            }
         };
         Wavefront {
             width,
@@ -43,17 +53,17 @@ impl Wavefront {
     /// Returns the number of computed cells, not counting the borders.
     pub fn known(&self) -> usize {
         let rows = self.rows[1..].iter();
-        rows.map(|(known, _)| known.saturating_sub(1)).sum()
+        rows.map(|row| row.known.saturating_sub(1)).sum()
     }
 
     /// Claims the next rectangle that can be computed, with at most `side` columns and rows.
     /// Returns `None` if no cell is ready.
     pub fn next_block(&mut self, side: usize) -> Option<WavefrontBlock> {
         while let Some(y) = self.ready.pop_first() {
-            let (x, claimed) = self.rows[y];
+            let RowProgress { known: x, claimed } = self.rows[y];
             // The block starts at `x`, the row's first unknown column. It cannot extend past the
-            // known cells (`.0`) of the row below.
-            let end = self.rows[y - 1].0.min(self.width + 1).min(x + side);
+            // known cells of the row below.
+            let end = self.rows[y - 1].known.min(self.width + 1).min(x + side);
             // Skip the row if its border is unknown, if another block is running in it, or if its
             // next cell's lower neighbour is unknown.
             if x == 0 || claimed != x || end <= x {
@@ -61,9 +71,11 @@ impl Wavefront {
             }
             // Extend the block upwards over idle rows that have reached the same column.
             let rows = self.rows[y..].iter().take(side);
-            let height = rows.take_while(|row| **row == (x, x)).count();
+            let height = rows
+                .take_while(|row| row.known == x && row.claimed == x)
+                .count();
             for row in &mut self.rows[y..y + height] {
-                row.1 = end;
+                row.claimed = end;
             }
             return Some(WavefrontBlock {
                 x,
@@ -79,7 +91,7 @@ impl Wavefront {
     pub fn complete(&mut self, block: WavefrontBlock) {
         let rows = block.y..block.y + block.height;
         for row in rows.clone() {
-            self.rows[row].0 = block.x + block.width;
+            self.rows[row].known = block.x + block.width;
         }
         let height = self.rows.len();
         self.ready.extend(rows.start..(rows.end + 1).min(height));

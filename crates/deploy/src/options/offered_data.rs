@@ -121,8 +121,9 @@ impl OfferedDataArgs {
                 .is_writable = true;
         }
         if !self.remote_data.is_empty()
-            && let Some(file) = rclone_configuration(self.remote_data.iter().map(|entry| &entry.1))
-                .map_err(InvalidOffer::Rclone)?
+            && let Some(file) =
+                rclone_configuration(self.remote_data.iter().map(|(_, remote)| remote))
+                    .map_err(InvalidOffer::Rclone)?
         {
             // rclone replaces the file when it renews a token, so hide the whole directory if it is
             // dedicated to rclone.

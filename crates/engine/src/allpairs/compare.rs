@@ -96,16 +96,26 @@ fn count_different_bytes(first: &Path, second: &Path) -> Result<Vec<u8>, String>
     Ok(format!("{different}\n").into_bytes())
 }
 
+/// The result of comparing one pair of files.
+#[derive(Debug)]
+pub struct PairResult<'a> {
+    /// The index of the file in the first set.
+    pub column: usize,
+    /// The index of the file in the second set.
+    pub row: usize,
+    pub text: &'a [u8],
+}
+
 /// Parses encoded results. Each is a header line `COLUMN ROW LENGTH` followed by `LENGTH` bytes.
-pub fn parse_results(mut output: &[u8]) -> impl Iterator<Item = (usize, usize, &[u8])> {
+pub fn parse_results(mut output: &[u8]) -> impl Iterator<Item = PairResult<'_>> {
     std::iter::from_fn(move || {
         let end = output.iter().position(|byte| *byte == b'\n')?;
         let mut fields = str::from_utf8(&output[..end]).ok()?.split(' ');
         let mut number = || fields.next()?.parse::<usize>().ok();
         let (column, row, length) = (number()?, number()?, number()?);
-        let result = output[end + 1..].get(..length)?;
+        let text = output[end + 1..].get(..length)?;
         output = &output[end + 1 + length..];
-        Some((column, row, result))
+        Some(PairResult { column, row, text })
     })
 }
 

@@ -10,6 +10,8 @@ use muster_frontend::FileError;
 use muster_frontend::describe::arguments::plain_text;
 use muster_frontend::describe::sandbox_path::local_path;
 
+use super::compare::PairResult;
+
 /// The two sets of files to compare.
 #[derive(Debug)]
 pub struct Sets {
@@ -73,9 +75,8 @@ impl Sets {
         })
     }
 
-    /// Parses lines of the form `NAME<tab>NAME<tab>RESULT` into (index in the first set, index in
-    /// the second set, result). Skips lines with unknown names.
-    pub fn results<'a>(&'a self, text: &'a [u8]) -> impl Iterator<Item = (usize, usize, &'a [u8])> {
+    /// Parses lines of the form `NAME<tab>NAME<tab>RESULT`. Skips lines with unknown names.
+    pub fn results<'a>(&'a self, text: &'a [u8]) -> impl Iterator<Item = PairResult<'a>> {
         let lines = text.split(|byte| *byte == b'\n').filter_map(|line| {
             let mut fields = line.splitn(3, |byte| *byte == b'\t');
             Some((
@@ -86,9 +87,11 @@ impl Sets {
         });
         lines.flat_map(|(first_indices, second_indices, result)| {
             first_indices.iter().flat_map(move |first| {
-                second_indices
-                    .iter()
-                    .map(move |second| (*first, *second, result))
+                second_indices.iter().map(move |second| PairResult {
+                    column: *first,
+                    row: *second,
+                    text: result,
+                })
             })
         })
     }
@@ -96,8 +99,8 @@ impl Sets {
     /// Returns the files that appear in the result lines in `text`.
     pub fn files_with_results(&self, text: &[u8]) -> Vec<&Path> {
         let mut has_result = self.members.each_ref().map(|set| vec![false; set.len()]);
-        for (first, second, _) in self.results(text) {
-            (has_result[0][first], has_result[1][second]) = (true, true);
+        for pair in self.results(text) {
+            (has_result[0][pair.column], has_result[1][pair.row]) = (true, true);
         }
         let members = self.members.iter().flatten().zip(has_result.concat());
         Vec::from_iter(

@@ -59,7 +59,6 @@ use crate::describe::task_options::default_category;
 use crate::describe::task_options::host_list::check_excluded;
 use crate::receive::notes::Syntax;
 use crate::records::deliveries::Deliveries;
-use crate::records::signer::Signer;
 
 pub use error::EnsembleError;
 pub use in_submit::TaskDigests;
@@ -132,10 +131,8 @@ pub struct Ensemble {
     /// The working directory and the files that earlier runs downloaded. Set only if the tasks use
     /// checkpoints.
     deliveries: Option<(PathBuf, Deliveries)>,
-    /// Set only if the output directory differs per task. Holds the directory with its
-    /// placeholders, the working directory, and the signer that authenticates each task's output
-    /// path.
-    per_task_output_dirs: Option<(PlaceholderText, PathBuf, Signer)>,
+    /// Set only if the output directory differs per task.
+    per_task_output_dirs: Option<in_submit::PerTaskOutputDirs>,
 }
 
 /// Tasks, split by whether their files could be read. Each is paired with its position.
@@ -174,7 +171,11 @@ impl Ensemble {
     /// Fails if `spec` is invalid, or an argument file cannot be read.
     pub fn new(spec: &EnsembleSpec) -> Result<Ensemble, EnsembleError> {
         check_excluded(&spec.settings.excluded)?;
-        let (words, sources, mut warnings) = parse_arguments(spec)?;
+        let argument_sources::ParsedArguments {
+            words,
+            sources,
+            mut warnings,
+        } = parse_arguments(spec)?;
         let entries = match spec.settings.in_place {
             Some(_) => LocalEntries::none(),
             None => LocalEntries::of_current_dir(),
@@ -400,12 +401,10 @@ impl Ensemble {
                 let Some(row) = self.sandbox_row(position) else {
                     break;
                 };
-                if let Some(dir_and_name) = name_of(&row, self.fill(output_dir, position))
-                    && !seen.insert(blake3::hash(
-                        format!("{}/{}", dir_and_name.0, dir_and_name.1).as_bytes(),
-                    ))
+                if let Some((dir, name)) = name_of(&row, self.fill(output_dir, position))
+                    && !seen.insert(blake3::hash(format!("{dir}/{name}").as_bytes()))
                 {
-                    return Err(conflict_error(row.number, &dir_and_name.1));
+                    return Err(conflict_error(row.number, &name));
                 }
             }
         }

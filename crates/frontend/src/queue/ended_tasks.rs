@@ -26,12 +26,19 @@ use crate::{Client, ClientError, StreamContents};
 pub(super) struct OutcomeReceiver {
     /// The directory for large stdout and stderr contents.
     streams_dir: PathBuf,
-    /// Maps each output path to its last writer, as `(task number, finish time in milliseconds)`.
-    last_writers: Mutex<HashMap<PathBuf, (u64, u64)>>,
+    /// Maps each output path to its last writer.
+    last_writers: Mutex<HashMap<PathBuf, LastWriter>>,
     /// The paths for which an overwrite warning was already given.
     warned_paths: Mutex<BTreeSet<PathBuf>>,
     /// The tasks whose results could not be saved, and therefore stay at the master.
     unsaved: Mutex<BTreeSet<TaskId>>,
+}
+
+/// The task that last wrote an output path.
+#[derive(Clone, Copy, Debug)]
+struct LastWriter {
+    number: u64,
+    finished_ms: u64,
 }
 
 impl OutcomeReceiver {
@@ -173,11 +180,18 @@ impl OutcomeReceiver {
             .iter()
             .filter_map(|output| output.path.as_ref())
         {
-            let previous_writer =
-                last_writers.insert(path.clone(), (record.number, record.finished_ms));
+            let writer = LastWriter {
+                number: record.number,
+                finished_ms: record.finished_ms,
+            };
+            let previous = last_writers.insert(path.clone(), writer);
             // The previous writer was concurrent if it finished after this task was submitted.
-            if let Some((previous_writer, _)) = previous_writer
-                .filter(|writer| writer.0 != record.number && writer.1 > record.submitted_ms)
+            if let Some(LastWriter {
+                number: previous_writer,
+                finished_ms,
+            }) = previous
+                && previous_writer != record.number
+                && finished_ms > record.submitted_ms
                 && warned_paths.insert(path.clone())
             {
                 warning.get_or_insert_with(|| {

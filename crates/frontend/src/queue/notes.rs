@@ -33,8 +33,9 @@ struct Notes {
     /// Whether the warning about discarded files (written but not returned) has been printed.
     has_warned_of_discarded: bool,
     has_warned_of_environment: bool,
-    /// The failures since the last summary, and their count.
-    failures: (FailureReports, u64),
+    /// The failures since the last summary.
+    failures: FailureReports,
+    failure_count: u64,
     summary_count: usize,
 }
 
@@ -121,7 +122,7 @@ impl QueueNotes {
         {
             // The summary names the task by the id in `outcome`, not by `number`, because
             // `muster explain` and `muster logs` accept only that id.
-            notes.failures.0.add(outcome, || {
+            notes.failures.add(outcome, || {
                 let mut arguments = Vec::from_iter(command.split('\0').map(str::to_owned));
                 // Show `bash` if it ran the command in place of the default shell.
                 if outcome.is_in_bash(false) {
@@ -129,7 +130,7 @@ impl QueueNotes {
                 }
                 arguments
             });
-            notes.failures.1 += 1;
+            notes.failure_count += 1;
         }
         let OutcomeKind::Ran { ran, .. } = &outcome.kind else {
             return;
@@ -159,8 +160,9 @@ impl QueueNotes {
     /// at a time would print a summary for every failure.
     pub fn summarize(&self, is_closing: bool) {
         let notes = &mut *self.lock();
-        if notes.failures.1 > 0 && (is_closing || notes.summary_count < SUMMARIES_MAX) {
-            let (reports, count) = std::mem::take(&mut notes.failures);
+        if notes.failure_count > 0 && (is_closing || notes.summary_count < SUMMARIES_MAX) {
+            let reports = std::mem::take(&mut notes.failures);
+            let count = std::mem::take(&mut notes.failure_count);
             notes.summary_count += 1;
             print_message(&format!(
                 "{} failed:\n{}",

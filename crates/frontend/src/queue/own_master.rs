@@ -144,7 +144,8 @@ impl MasterSettings {
         let mut master = Err(CallError::invalid(
             "the range of ports is empty: the first must not exceed the last",
         ));
-        for port in self.ports.0..=self.ports.1 {
+        let (first_port, last_port) = self.ports;
+        for port in first_port..=last_port {
             let result = EmbeddedMaster::start(EmbeddedMasterOptions {
                 project: self.project.clone(),
                 listen: resolve(&format!("{}:{port}", self.host))?,

@@ -15,7 +15,7 @@ use muster_transfer::store_handle::blocking;
 
 use crate::connect::client::write_files::path_of;
 use crate::receive::destinations::Destinations;
-use crate::receive::result_places::{ResultPlaces, UnplacedResult};
+use crate::receive::result_places::{ResultPlaces, UnplacedResult, WorkerUlimit};
 use crate::receive::unpack_results::{Unpacked, UnpackedFile, unpack_results};
 use crate::{Client, ClientError, DownloadTarget, ResultFile, StreamContents};
 
@@ -231,11 +231,11 @@ fn result_file(
 fn note_lower_limits(places: &ResultPlaces, run_result: &RunResult) {
     for limit in &run_result.lower_limits {
         places.note(|notes| {
-            let limit = (
-                run_result.worker.clone(),
-                limit.kind.to_string(),
-                limit.value,
-            );
+            let limit = WorkerUlimit {
+                worker: run_result.worker.clone(),
+                limit: limit.kind.to_string(),
+                value: limit.value,
+            };
             notes.lower_limits.insert(limit);
         });
     }

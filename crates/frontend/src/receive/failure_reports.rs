@@ -187,7 +187,8 @@ impl FailureGroup {
         let tasks = format_task_numbers(&self.tasks);
         let mut text = format!(" {count} tasks {verb_phrase} ({tasks}). The first:\n{first}");
         if count == 1 + self.other_commands.len() as u64 {
-            for (task, command) in self.other_commands.iter().filter(|next| !next.1.is_empty()) {
+            let others = self.other_commands.iter();
+            for (task, command) in others.filter(|(_, command)| !command.is_empty()) {
                 let _ = writeln!(text, "   also {task}{command}");
             }
         }

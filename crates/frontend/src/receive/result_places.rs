@@ -102,9 +102,17 @@ pub struct ResultNotes {
     /// Outputs that were left out: sockets, pipes, devices, and symbolic links that point outside
     /// a task's directory.
     pub left_out: Vec<String>,
-    /// `(worker, limit name, value)` for each `ulimit` that was lower for an `--in-place` task than
-    /// it is in this process.
-    pub lower_limits: BTreeSet<(String, String, u64)>,
+    /// The limits that were lower for an `--in-place` task than they are in this process.
+    pub lower_limits: BTreeSet<WorkerUlimit>,
+}
+
+/// A resource limit (`ulimit`) on a worker's host.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct WorkerUlimit {
+    pub worker: String,
+    /// The name of the limit, for example "open files".
+    pub limit: String,
+    pub value: u64,
 }
 
 /// A result that was saved under a different name.
@@ -454,7 +462,8 @@ pub fn file_system_time(dir: &Path) -> FileTime {
 
 /// Whether a file time is later than `ms`, in milliseconds since 1970.
 pub fn is_after(time: FileTime, ms: u64) -> bool {
-    time.0 * 1_000 + time.1 / 1_000_000 > ms as i64
+    let (seconds, nanoseconds) = time;
+    seconds * 1_000 + nanoseconds / 1_000_000 > ms as i64
 }
 
 /// Moves a file, copying it if it cannot be renamed, as across file systems.

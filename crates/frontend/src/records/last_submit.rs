@@ -80,9 +80,13 @@ impl LastSubmit {
         // A range is `(first id, last id)`. Merge consecutive ranges, so that `(1, 3)` and `(4, 6)`
         // become `(1, 6)`.
         let adjacent_ranges =
-            selection.chunk_by(|(_, previous), (_, next)| previous.1.0 + 1 == next.0.0);
+            selection.chunk_by(|(_, (_, last)), (_, (next, _))| last.0 + 1 == next.0);
         self.ranges = adjacent_ranges
-            .map(|ranges| (ranges[0].1.0, ranges[ranges.len() - 1].1.1))
+            .map(|ranges| {
+                let (_, (first, _)) = ranges[0];
+                let (_, (_, last)) = ranges[ranges.len() - 1];
+                (first, last)
+            })
             .collect();
     }
 
@@ -95,7 +99,7 @@ impl LastSubmit {
         self.newest = self
             .ranges
             .iter()
-            .map(|range| range.1)
+            .map(|&(_, last)| last)
             .max()
             .and_then(|task| client.identify(task));
         append_to_index(client.master_id(), &[IndexEntry::Command(self.clone())])

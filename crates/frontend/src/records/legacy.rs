@@ -33,7 +33,7 @@ use super::submitted_tasks::{IndexEntry, SubmitRange};
 use super::{dirs, lines};
 use crate::receive::result_places::FileTime;
 
-pub(crate) use killed_run::find_open_tasks;
+pub(crate) use killed_run::{KilledRunTasks, find_open_tasks};
 pub(crate) use versions::{OldVersions, upgrade_task_entry};
 
 /// Reads the old list of the tasks that were submitted to `master`, and converts it to entries of

@@ -160,9 +160,8 @@ impl RunStart {
     /// Converts a time in milliseconds since 1970 from this host's clock to the file system's,
     /// which may be a file server's.
     pub fn to_file_clock(&self, ms: u64) -> u64 {
-        // `file_time` holds seconds and nanoseconds.
-        let skew_ms =
-            self.file_time.0 * 1_000 + self.file_time.1 / 1_000_000 - self.started_ms as i64;
+        let (seconds, nanoseconds) = self.file_time;
+        let skew_ms = seconds * 1_000 + nanoseconds / 1_000_000 - self.started_ms as i64;
         // Ignore a lag of up to a second, which comes from coarse file timestamps or a busy host.
         ms.saturating_add_signed(if (-1_000..0).contains(&skew_ms) {
             0

@@ -15,7 +15,7 @@ use muster_transport::runtime::spawn_blocking;
 
 use super::adoption::AdoptedTask;
 use super::end_recorder::EndRecorder;
-use super::submitter::create_record;
+use super::submitter::{create_record, merge_consecutive};
 use super::{DeliveredTask, PlanRecorder, RunPlan, UnplacedResults};
 use crate::describe::arguments::PlaceholderText;
 use crate::describe::ensemble::{Ensemble, EnsembleTask, MapSpec};
@@ -169,11 +169,7 @@ impl MapRun {
         for range in to_ranges(tasks.iter().map(|(task, _)| *task)) {
             index.add(client, range, |_| None)?;
         }
-        // Merge consecutive `(id, number)` pairs: `(50, 3)` and `(51, 4)` become `(3, (50, 51))`.
-        let consecutive = tasks
-            .chunk_by(|previous, next| (previous.0.0 + 1, previous.1 + 1) == (next.0.0, next.1));
-        task_ranges
-            .extend(consecutive.map(|tasks| (tasks[0].1, (tasks[0].0, tasks[tasks.len() - 1].0))));
+        task_ranges.extend(merge_consecutive(tasks));
         if task_ranges.is_empty() {
             return Ok(());
         }

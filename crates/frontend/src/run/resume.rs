@@ -61,9 +61,8 @@ pub struct Resume {
     /// The states of the *pending* tasks, which are open or have a result that is still at the
     /// master.
     pending: HashMap<TaskId, KnownState>,
-    /// The pending tasks of a killed run from an earlier release. The map has the tasks that match
-    /// a planned task, keyed by position. The set has the remaining tasks.
-    legacy_tasks: (BTreeMap<u64, TaskId>, TaskSet),
+    /// The pending tasks of a killed run from an earlier release.
+    legacy_tasks: legacy::KilledRunTasks,
     stored_outputs: CheckedOutputs,
     /// Successful in-place tasks of which two attempts ran at the same time. Their files may be
     /// corrupt, so the tasks count as failed.
@@ -131,7 +130,7 @@ impl Resume {
             ended_at_master: HashSet::new(),
             predecessor_runs: BTreeMap::new(),
             pending: HashMap::new(),
-            legacy_tasks: Default::default(),
+            legacy_tasks: legacy::KilledRunTasks::default(),
             stored_outputs: CheckedOutputs::default(),
             overlapped: Vec::new(),
             fixed_options: None,
@@ -366,7 +365,7 @@ impl Resume {
                 self.planned_identities.values().copied().collect(),
             ),
             adoption: Adoption {
-                outdated: self.legacy_tasks.1.clone(),
+                outdated: self.legacy_tasks.unmatched.clone(),
                 ..Adoption::default()
             },
             options_digest: plan.ensemble.options_digest(),
@@ -382,7 +381,7 @@ impl Resume {
             self.planned_identities
                 .keys()
                 .chain(logged.ends.keys())
-                .chain(self.legacy_tasks.0.keys())
+                .chain(self.legacy_tasks.matched.keys())
                 .copied(),
         );
         let skipped = if let Some(rest) = &plan.rest {
@@ -468,7 +467,7 @@ impl Decision<'_> {
             }
         } else if let Some(&task) = resume
             .legacy_tasks
-            .0
+            .matched
             .get(&position)
             .filter(|_| history.is_none_or(|history| history.end.is_none()))
         {
@@ -561,8 +560,7 @@ impl Decision<'_> {
         let identity = resume.planned_identities.get(&position)?;
         let &(task, place) = resume.at_master.get(identity)?;
         let last = resume.earlier.tasks[identity].last.as_ref()?;
-        // `legacy_tasks.1` has the tasks of an earlier release that match no planned task.
-        (resume.pending.contains_key(&task) && !resume.legacy_tasks.1.contains(task))
+        (resume.pending.contains_key(&task) && !resume.legacy_tasks.unmatched.contains(task))
             .then(|| self.adopt(position, task, place, last))
     }
 

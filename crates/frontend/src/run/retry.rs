@@ -317,8 +317,11 @@ impl Retry<'_> {
         for (run, tasks) in runs {
             add_to_run(client, run, tasks)?;
         }
-        // An entry is `(new, old, (submit, dir))`. Group consecutive tasks of one submit and dir.
-        for group in entries.chunk_by(|a, b| a.0.0 + 1 == b.0.0 && a.2 == b.2) {
+        // Group consecutive tasks that have the same submit and output directory.
+        let groups = entries.chunk_by(|(task, _, origin), (next, _, next_origin)| {
+            task.0 + 1 == next.0 && origin == next_origin
+        });
+        for group in groups {
             let (first, task, (_, dir)) = &group[0];
             let recorded = index.description(client, *task);
             let foreign_description = || SubmitDescription {

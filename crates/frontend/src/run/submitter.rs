@@ -203,11 +203,7 @@ impl Submitter {
         };
         let (ranges, numbered) = (batch.ranges.clone(), batch.numbered(&self.ensemble));
         self.rows.add(batch);
-        // Merge consecutive `(id, number)` pairs: `(50, 3)` and `(51, 4)` become `(3, (50, 51))`.
-        let consecutive = numbered
-            .chunk_by(|previous, next| (previous.0.0 + 1, previous.1 + 1) == (next.0.0, next.1));
-        self.task_ranges
-            .extend(consecutive.map(|tasks| (tasks[0].1, (tasks[0].0, tasks[tasks.len() - 1].0))));
+        self.task_ranges.extend(merge_consecutive(&numbered));
         add_to_run(client, run, numbered)?;
         let dirs = self.indexes_output_dirs.then_some(&self.output_dir);
         let dir = |task| Some(local_path(&self.ensemble.fill(dirs?, self.rows.row(task)?)));
@@ -341,6 +337,18 @@ fn open_record(
             let record = create_record(plan)?;
             (Some(RunPart::of(record.number)), Some(record))
         }
+    })
+}
+
+/// Merges consecutive `(id, number)` pairs: `(50, 3)` and `(51, 4)` become `(3, (50, 51))`.
+pub(super) fn merge_consecutive(tasks: &[(TaskId, u64)]) -> impl Iterator<Item = (u64, TaskRange)> {
+    let groups = tasks.chunk_by(|&(id, number), &(next_id, next_number)| {
+        id.0 + 1 == next_id.0 && number + 1 == next_number
+    });
+    groups.map(|group| {
+        let (first_id, first_number) = group[0];
+        let (last_id, _) = group[group.len() - 1];
+        (first_number, (first_id, last_id))
     })
 }
 

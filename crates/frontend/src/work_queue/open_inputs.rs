@@ -14,7 +14,7 @@ use super::{FileSpec, TaskSpec};
 /// The inputs submitted since the last `wait` that were open for writing, with their size and
 /// modification time at submission.
 #[derive(Debug, Default)]
-pub(super) struct OpenInputs(BTreeMap<PathBuf, (u64, i64, i64)>);
+pub(super) struct OpenInputs(BTreeMap<PathBuf, SizeAndMtime>);
 
 impl OpenInputs {
     /// Records which of a task's inputs this process has open for writing.
@@ -53,8 +53,20 @@ impl OpenInputs {
     }
 }
 
-fn size_and_mtime(stat: &Metadata) -> (u64, i64, i64) {
-    (stat.len(), stat.mtime(), stat.mtime_nsec())
+/// The metadata that shows whether a file has changed.
+#[derive(Debug, PartialEq, Eq)]
+struct SizeAndMtime {
+    bytes: u64,
+    mtime_seconds: i64,
+    mtime_nanoseconds: i64,
+}
+
+fn size_and_mtime(stat: &Metadata) -> SizeAndMtime {
+    SizeAndMtime {
+        bytes: stat.len(),
+        mtime_seconds: stat.mtime(),
+        mtime_nanoseconds: stat.mtime_nsec(),
+    }
 }
 
 /// Returns the files that this process has open for writing.

@@ -147,7 +147,7 @@ async fn warn_of_failed_predecessors(
     // Find the span from the first failed predecessor to the last.
     let Some((first, last)) = failed
         .map(|found| found.range)
-        .reduce(|all, next| (all.0, next.1))
+        .reduce(|(first, _), (_, last)| (first, last))
     else {
         return Ok(());
     };

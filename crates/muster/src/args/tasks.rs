@@ -331,7 +331,8 @@ impl TaskArgs {
 
     /// Returns how many tasks of the array may run at once.
     pub fn array_limit(&self) -> Option<u32> {
-        split_limit(self.array.as_deref()?).1
+        let (_, limit) = split_limit(self.array.as_deref()?);
+        limit
     }
 
     /// With `--in-place`, creates the marker file by which workers recognise this directory.

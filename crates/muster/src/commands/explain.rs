@@ -121,8 +121,8 @@ async fn explain_tasks(client: &Client, ranges: &[TaskRange]) -> Result<String, 
         }
         return Ok(to_text(&lines));
     }
-    if let Some((first, last)) = ranges.first().zip(ranges.last())
-        && client.list_tasks(first.0, last.1).await?.is_some()
+    if let Some((&(first, _), &(_, last))) = ranges.first().zip(ranges.last())
+        && client.list_tasks(first, last).await?.is_some()
     {
         return explain_records(client, ranges).await;
     }

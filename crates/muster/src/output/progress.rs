@@ -243,8 +243,8 @@ fn totals(tally: &Tally, elapsed: Span) -> String {
         let seconds_left = (tally.total - done) as f64 / rate;
         text += &format!("  {} left", format_remaining(seconds_left));
     }
-    let (running, includes_other_commands) = tally.running;
-    let scope = if includes_other_commands {
+    let running = tally.running;
+    let scope = if tally.includes_other_commands {
         " in the project"
     } else {
         ""

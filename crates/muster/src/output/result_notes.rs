@@ -5,7 +5,9 @@ use std::fmt::Write as _;
 use std::mem::discriminant;
 use std::path::Path;
 
-use muster_frontend::receive::result_places::{RenameReason, RenamedResult, ResultNotes};
+use muster_frontend::receive::result_places::{
+    RenameReason, RenamedResult, ResultNotes, WorkerUlimit,
+};
 use muster_frontend::run::UnplacedResults;
 use muster_proto::TaskId;
 use muster_proto::task_set::format_ranges;
@@ -104,7 +106,12 @@ pub fn describe_notes(notes: &ResultNotes) -> String {
             counted(count, "file")
         );
     }
-    for (worker, limit, value) in notes.lower_limits.iter().take(NAMES_SHOWN_MAX) {
+    for WorkerUlimit {
+        worker,
+        limit,
+        value,
+    } in notes.lower_limits.iter().take(NAMES_SHOWN_MAX)
+    {
         let (worker, limit) = (escape_control(worker), escape_control(limit));
         let _ = writeln!(
             text,
@@ -174,7 +181,12 @@ mod tests {
         let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
         let notes = ResultNotes {
             left_out: names(&["s.sock"]),
-            lower_limits: [("w1".to_owned(), "open files".to_owned(), 256)].into(),
+            lower_limits: [WorkerUlimit {
+                worker: "w1".to_owned(),
+                limit: "open files".to_owned(),
+                value: 256,
+            }]
+            .into(),
             renamed: vec![RenamedResult {
                 task: TaskId(2),
                 requested_path: "./run.log".into(),

@@ -28,8 +28,10 @@ pub struct Tally {
     sites: BTreeMap<String, SiteTally>,
     /// The number of lost attempts for each cause, such as eviction.
     losses: Vec<(String, u64)>,
-    /// The project's running task count, and whether it may include other commands' tasks.
-    pub running: (u64, bool),
+    /// The project's running task count.
+    pub running: u64,
+    /// Whether `running` may include other commands' tasks.
+    pub includes_other_commands: bool,
     /// Whether the run is stalled, in which case no remaining time is shown.
     pub is_stalled: bool,
     /// Tasks that are not assigned to a worker.
@@ -59,7 +61,8 @@ impl Tally {
             first_missing: None,
             sites: BTreeMap::new(),
             losses: Vec::new(),
-            running: (0, false),
+            running: 0,
+            includes_other_commands: false,
             waiting: 0,
             wait_reasons: Vec::new(),
         }
@@ -117,11 +120,9 @@ impl Tally {
             }
         }
         let phases = status.phases();
+        self.running = phases.running;
         // If the project has more unfinished tasks than this run, other commands have tasks too.
-        self.running = (
-            phases.running,
-            phases.open() > self.total.saturating_sub(self.done()),
-        );
+        self.includes_other_commands = phases.open() > self.total.saturating_sub(self.done());
         self.waiting = status.tasks.waiting;
         self.is_stalled = !status.can_progress();
         let notes = status
@@ -144,9 +145,8 @@ impl Tally {
     /// Records why the first blocked task cannot run. The next status update clears the reason.
     pub fn set_blocked_reason(&mut self, reason: String) {
         self.wait_reasons.insert(0, reason);
-        // Do not count the run as stalled if `running.1` is true, which means that other commands
-        // have tasks in the project too.
-        self.is_stalled |= !self.running.1;
+        // Do not count the run as stalled if other commands have tasks in the project too.
+        self.is_stalled |= !self.includes_other_commands;
     }
 
     /// Describes how many tasks are waiting and why. Returns `None` if no reason is known other

@@ -78,6 +78,14 @@ pub(super) enum ClientScope {
 /// A new connection, and its streams.
 type NewConnection = (Link, (SendStream, FrameReader));
 
+/// A connection attempt that starts after `delay`.
+struct PlannedDial {
+    /// The replica's index in `ClientConnection::replicas`.
+    replica: usize,
+    delay: Duration,
+    address: SocketAddr,
+}
+
 /// Connection attempts in progress. The client dials all replicas in rounds, and keeps the attempts
 /// of earlier rounds, because a distant replica may answer late.
 struct PendingDials {
@@ -247,7 +255,11 @@ impl ClientConnection {
         let hint = resolve(&std::mem::take(&mut self.leader_hint)).await;
         if !hint.is_empty() {
             let dials = hint.into_iter();
-            let dials = dials.map(|address| (self.last_replica, Duration::ZERO, address));
+            let dials = dials.map(|address| PlannedDial {
+                replica: self.last_replica,
+                delay: Duration::ZERO,
+                address,
+            });
             if let Some(connection) = self.race_dials(dials.collect(), self.leader_timeout).await {
                 return Some(connection);
             }
@@ -264,24 +276,29 @@ impl ClientConnection {
                 );
             }
             let delay = STAGGER * u32::try_from(offset - 1).unwrap_or(u32::MAX);
-            dials.extend(
-                addresses
-                    .into_iter()
-                    .map(|address| (replica, delay, address)),
-            );
+            dials.extend(addresses.into_iter().map(|address| PlannedDial {
+                replica,
+                delay,
+                address,
+            }));
         }
         let stagger = STAGGER * u32::try_from(self.replicas.len()).unwrap_or(1);
         self.race_dials(dials, self.dial_timeout + stagger).await
     }
 
-    /// Starts the `dials`, each given as `(replica index, delay, address)`. Returns the first
-    /// connection made within `time_limit`, which may come from an earlier round.
+    /// Starts the `dials`. Returns the first connection made within `time_limit`, which may come
+    /// from an earlier round.
     async fn race_dials(
         &mut self,
-        dials: Vec<(usize, Duration, SocketAddr)>,
+        dials: Vec<PlannedDial>,
         time_limit: Duration,
     ) -> Option<NewConnection> {
-        for (replica, delay, address) in dials {
+        for PlannedDial {
+            replica,
+            delay,
+            address,
+        } in dials
+        {
             let (sender, credentials) = (self.dials.sender.clone(), Arc::clone(&self.credentials));
             self.last_error = format!("no answer from {address}");
             self.dials.in_flight += 1;

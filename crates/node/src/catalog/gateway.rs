@@ -86,30 +86,47 @@ impl Gateway {
     }
 }
 
+/// The parts of an HTTP response that depend on the request.
+struct GatewayReply {
+    status: StatusCode,
+    content_type: &'static str,
+    body: String,
+}
+
+impl GatewayReply {
+    fn error(status: StatusCode, message: String) -> GatewayReply {
+        GatewayReply {
+            status,
+            content_type: TEXT,
+            body: message,
+        }
+    }
+}
+
 async fn respond(
     request: Request<Incoming>,
     local_requests: mpsc::Sender<LocalReplicaRequest>,
 ) -> Result<HttpResponse<Full<Bytes>>, Infallible> {
-    let (status, content_type, text) = if matches!(*request.method(), Method::GET | Method::HEAD) {
+    let reply = if matches!(*request.method(), Method::GET | Method::HEAD) {
         render_resource(request.uri().path(), &local_requests).await
     } else {
         let message = "this server is read-only\n".to_owned();
-        (StatusCode::METHOD_NOT_ALLOWED, TEXT, message)
+        GatewayReply::error(StatusCode::METHOD_NOT_ALLOWED, message)
     };
     let response = HttpResponse::builder()
-        .status(status)
-        .header("content-type", content_type)
+        .status(reply.status)
+        .header("content-type", reply.content_type)
         .header("cache-control", "no-store")
         .header("x-content-type-options", "nosniff")
-        .body(Full::from(text));
+        .body(Full::from(reply.body));
     Ok(response.expect("the headers are valid"))
 }
 
-/// Returns the status, content type and body for `path`.
+/// Returns the reply to a request for `path`.
 async fn render_resource(
     path: &str,
     local_requests: &mpsc::Sender<LocalReplicaRequest>,
-) -> (StatusCode, &'static str, String) {
+) -> GatewayReply {
     let mut filter = None;
     let (content_type, format): (_, fn(&[Record]) -> String) = match path {
         "/" => (TEXT, format_index_page),
@@ -118,23 +135,29 @@ async fn render_resource(
         _ => {
             let Some(encoded) = path.strip_prefix("/query/") else {
                 let message = "not found; try /query.json\n".to_owned();
-                return (StatusCode::NOT_FOUND, TEXT, message);
+                return GatewayReply::error(StatusCode::NOT_FOUND, message);
             };
             match decode_filter(encoded) {
                 Ok(expression) => filter = Some(expression),
-                Err(message) => return (StatusCode::BAD_REQUEST, TEXT, message + "\n"),
+                Err(message) => {
+                    return GatewayReply::error(StatusCode::BAD_REQUEST, message + "\n");
+                }
             }
             (JSON, format_json)
         }
     };
     let Some(mut records) = list_records(local_requests).await else {
         let message = "the catalog does not answer\n".to_owned();
-        return (StatusCode::SERVICE_UNAVAILABLE, TEXT, message);
+        return GatewayReply::error(StatusCode::SERVICE_UNAVAILABLE, message);
     };
     if let Some(filter) = filter {
         records.retain(|record| filter.is_true_for(record));
     }
-    (StatusCode::OK, content_type, format(&records))
+    GatewayReply {
+        status: StatusCode::OK,
+        content_type,
+        body: format(&records),
+    }
 }
 
 fn decode_filter(encoded: &str) -> Result<Expression, String> {

@@ -186,9 +186,16 @@ struct ParentSearch {
     clock: Clock,
     /// When the chosen parent was first seen to be disconnected.
     disconnected_since: Option<Time>,
-    /// A parent to skip because it was unreachable: its identity, the time at which the worker gave
-    /// up on it, and the addresses that failed.
-    avoided: Option<(Peer, Time, Vec<String>)>,
+    avoided: Option<AvoidedParent>,
+}
+
+/// A parent to skip because it was unreachable.
+struct AvoidedParent {
+    peer: Peer,
+    /// When the worker gave up on the parent.
+    since: Time,
+    /// The addresses that failed.
+    addresses: Vec<String>,
 }
 
 impl ParentSearch {
@@ -265,19 +272,23 @@ impl ParentSearch {
         if let (Some(peer), Some(since)) = (unlinked_peer, self.disconnected_since)
             && now.since(since) > UNREACHABLE_AFTER
         {
-            self.avoided = Some((peer.clone(), now, self.addresses_of(peer)));
+            self.avoided = Some(AvoidedParent {
+                peer: peer.clone(),
+                since: now,
+                addresses: self.addresses_of(peer),
+            });
             self.disconnected_since = None;
         }
         self.avoided
-            .take_if(|(_, since, _)| now.since(*since) > AVOIDED_FOR);
+            .take_if(|avoided| now.since(avoided.since) > AVOIDED_FOR);
     }
 
     fn is_avoided(&self, peer: &Peer) -> bool {
         let avoided = self.avoided.as_ref();
         // Compare the addresses too, because a standby that takes over has the same identity and
         // should not be avoided.
-        avoided.is_some_and(|(avoided, _, addresses)| {
-            avoided == peer && *addresses == self.addresses_of(peer)
+        avoided.is_some_and(|avoided| {
+            avoided.peer == *peer && avoided.addresses == self.addresses_of(peer)
         })
     }
 

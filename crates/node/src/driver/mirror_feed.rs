@@ -26,6 +26,23 @@ pub struct MirrorFeed {
     changed: Notify,
 }
 
+/// What the master knows about its standby.
+#[derive(Clone, Debug)]
+pub(crate) struct StandbyProgress {
+    pub host: String,
+    pub state: StandbyState,
+    /// The last record that the standby has confirmed.
+    pub confirmed: Lsn,
+}
+
+/// A host that was refused as a standby.
+#[derive(Debug)]
+pub(crate) struct RefusedHost {
+    pub at: Time,
+    pub host: String,
+    pub key: Digest,
+}
+
 /// The shared state. One lock covers both `last_record` and `limit`, so that no record can be
 /// appended while a new limit is being computed.
 #[derive(Debug)]
@@ -41,10 +58,8 @@ pub(crate) struct FeedState {
     pub backlog: Option<Backlog>,
     /// Number of running backups. No file is deleted while this is non-zero.
     pub backups: u32,
-    /// The host and the state of the standby, and the last record that it has confirmed.
-    pub standby: Option<(String, StandbyState, Lsn)>,
-    /// The time, name and key of the last host that was refused as a standby.
-    pub last_refused_host: Option<(Time, String, Digest)>,
+    pub standby: Option<StandbyProgress>,
+    pub last_refused_host: Option<RefusedHost>,
     /// Whether the project's owner has revoked the permission of the most recent standby. The
     /// status then does not report that standby as lost.
     pub is_standby_denied: bool,
@@ -217,14 +232,14 @@ impl MirrorFeed {
         let standby = feed
             .standby
             .clone()
-            .filter(|(_, state, _)| *state != StandbyState::Lost || !feed.is_standby_denied);
-        reply.standby = standby.map(|(host, state, confirmed)| {
+            .filter(|standby| standby.state != StandbyState::Lost || !feed.is_standby_denied);
+        reply.standby = standby.map(|standby| {
             let oldest = feed.backlog.as_ref().and_then(Backlog::oldest_record_time);
             let lag = oldest.map_or(Span::ZERO, |at| now.since(at));
             Box::new(StandbyStatus {
-                host,
-                state,
-                lag_records: feed.last_record.0.saturating_sub(confirmed.0),
+                host: standby.host,
+                state: standby.state,
+                lag_records: feed.last_record.0.saturating_sub(standby.confirmed.0),
                 lag,
             })
         });
@@ -235,17 +250,17 @@ impl MirrorFeed {
         reply
             .notes
             .extend(unresponsive.map(|standby| NoteKind::StandbySilent(standby.clone()).into()));
-        if let Some((_, host, key)) = feed
+        if let Some(RefusedHost { host, key, .. }) = feed
             .last_refused_host
             .as_ref()
-            .filter(|(at, ..)| now.since(*at) < REFUSAL_DISPLAY_TIME)
+            .filter(|refused| now.since(refused.at) < REFUSAL_DISPLAY_TIME)
         {
             let (host, key) = (host.clone(), key.to_string());
             reply
                 .notes
                 .push(NoteKind::StandbyRefused { host, key }.into());
         }
-        if let Some((host, state, _)) = &feed.standby
+        if let Some(StandbyProgress { host, state, .. }) = &feed.standby
             && *state != StandbyState::Lost
             && let Some(addresses) = feed.unreachable_hosts.get(host).cloned()
         {

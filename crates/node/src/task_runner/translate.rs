@@ -238,7 +238,7 @@ fn environment(start: &StartRun, base_env: &BaseEnv) -> Vec<(String, String)> {
         let keeps_user_value = start.in_place.is_some() && !name.starts_with("MUSTER_");
         match merged.iter_mut().find(|(existing, _)| existing == name) {
             Some(_) if keeps_user_value => {}
-            Some(existing) => existing.1 = value,
+            Some((_, old_value)) => *old_value = value,
             None => merged.push((name.to_owned(), value)),
         }
     }
@@ -266,7 +266,7 @@ fn set_variable(environment: &mut Vec<(String, String)>, name: &str, value: Stri
         .iter_mut()
         .find(|(existing, _)| existing == name)
     {
-        Some(existing) => existing.1 = value,
+        Some((_, old_value)) => *old_value = value,
         None => environment.push((name.to_owned(), value)),
     }
 }

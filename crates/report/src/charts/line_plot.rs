@@ -36,9 +36,10 @@ struct Axis {
 impl Axis {
     /// Chooses a scale for `means` that also covers the upper interval bounds in `upper_bounds`.
     fn covering(means: impl Iterator<Item = f64>, upper_bounds: impl Iterator<Item = f64>) -> Axis {
-        let (lowest_mean, highest_mean) = means.fold((f64::INFINITY, 0.0_f64), |range, mean| {
-            (range.0.min(mean), range.1.max(mean))
-        });
+        let (lowest_mean, highest_mean) = means
+            .fold((f64::INFINITY, 0.0_f64), |(low, high), mean| {
+                (low.min(mean), high.max(mean))
+            });
         let (is_logarithmic, highest_bound) = (
             lowest_mean > 0.0 && highest_mean >= LOGARITHMIC_RATIO * lowest_mean,
             upper_bounds.fold(highest_mean, f64::max),
@@ -74,7 +75,7 @@ impl Axis {
 
 impl LinePlot {
     pub fn draw(&self, id: &'static str) -> Figure {
-        let points = || self.lines.iter().flat_map(|line| &line.1);
+        let points = || self.lines.iter().flat_map(|(_, points)| points);
         let x_axis = Axis::covering(points().map(|point| point.x), std::iter::empty());
         let upper_bounds = points().map(|point| point.mean + point.half_width);
         let y_axis = Axis::covering(points().map(|point| point.mean), upper_bounds);

@@ -109,8 +109,8 @@ impl Panels {
         let stride = positions.len().div_ceil(TABLE_ROWS_MAX).max(1);
         for &at in positions.iter().rev().step_by(stride).rev() {
             let cells = series().map(|series| {
-                let before = series.points.iter().rfind(|point| point.0 <= at);
-                before.map_or_else(String::new, |point| number(point.1))
+                let before = series.points.iter().rfind(|(x, _)| *x <= at);
+                before.map_or_else(String::new, |&(_, y)| number(y))
             });
             table.push([number(at)].into_iter().chain(cells));
         }
@@ -177,7 +177,7 @@ impl Panel {
     /// Returns the highest value drawn, or 1 if there is none above zero.
     fn maximum(&self) -> f64 {
         let values =
-            |series: &Series| -> Vec<f64> { series.points.iter().map(|point| point.1).collect() };
+            |series: &Series| -> Vec<f64> { series.points.iter().map(|&(_, y)| y).collect() };
         let maximum = match self.style {
             PanelStyle::StackedAreas => {
                 let mut sums: Vec<f64> = Vec::new();
@@ -200,7 +200,7 @@ impl Panel {
 
     fn ticks(&self, axes: &Axes) -> Ticks {
         let mut points = self.series.iter().flat_map(|series| &series.points);
-        if points.all(|point| point.1.fract() == 0.0) {
+        if points.all(|&(_, y)| y.fract() == 0.0) {
             axes.y.ticks_whole(4)
         } else {
             axes.y.ticks(4)
@@ -212,7 +212,7 @@ impl Panel {
         match self.style {
             PanelStyle::StackedAreas => self.areas(id, axes, first),
             PanelStyle::Phases => all(self.series.iter().map(|series| {
-                let pixels = series.points.iter().map(|at| axes.point_px(at.0, at.1));
+                let pixels = series.points.iter().map(|&(x, y)| axes.point_px(x, y));
                 SeriesStyle::of_phase(&series.name).line(style::path(pixels))
             })),
             PanelStyle::Lines | PanelStyle::LinesAndMarkers => {
@@ -220,13 +220,13 @@ impl Panel {
                     let pixels: Vec<_> = series
                         .points
                         .iter()
-                        .map(|at| axes.point_px(at.0, at.1))
+                        .map(|&(x, y)| axes.point_px(x, y))
                         .collect();
                     let line =
                         SeriesStyle::Line(first + n).line(style::path(pixels.iter().copied()));
                     let is_marked = self.style == PanelStyle::LinesAndMarkers;
                     let marked = pixels.into_iter().filter(|_| is_marked);
-                    let marks = marked.map(|at| style::marker(first + n, at.0, at.1));
+                    let marks = marked.map(|(x, y)| style::marker(first + n, x, y));
                     all([line].into_iter().chain(marks))
                 }))
             }
@@ -237,7 +237,7 @@ impl Panel {
     fn areas(&self, id: &str, axes: &Axes, first_series: usize) -> Markup {
         let mut upper_edge: Vec<f64> = Vec::new();
         let areas = self.series.iter().enumerate().map(|(n, series)| {
-            let values: Vec<f64> = series.points.iter().map(|point| point.1).collect();
+            let values: Vec<f64> = series.points.iter().map(|&(_, y)| y).collect();
             let lower_edge = add_elementwise(&vec![0.0; values.len()], &upper_edge);
             upper_edge = add_elementwise(&upper_edge, &values);
             let outlines: String = nonzero_ranges(&values)
@@ -282,7 +282,7 @@ fn outline(
     let upper_corners = step_corners(points, &upper_edge[ends.clone()]);
     let lower_corners = step_corners(points, &lower_edge[ends]).into_iter().rev();
     let corners = upper_corners.into_iter().chain(lower_corners);
-    style::path(corners.map(|point| axes.point_px(point.0, point.1))) + "Z"
+    style::path(corners.map(|(x, y)| axes.point_px(x, y))) + "Z"
 }
 
 /// Returns the corners of the step function with these heights at the positions of `points`.

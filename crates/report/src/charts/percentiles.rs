@@ -94,8 +94,8 @@ impl PercentileChart {
         let exponents = values
             .filter(|value| value.is_finite() && **value > 0.0)
             .map(|value| value.log10().clamp(-EXPONENT_MAX, EXPONENT_MAX));
-        let (low, high) = exponents.fold((f64::INFINITY, f64::NEG_INFINITY), |range, at| {
-            (range.0.min(at), range.1.max(at))
+        let (low, high) = exponents.fold((f64::INFINITY, f64::NEG_INFINITY), |(low, high), at| {
+            (low.min(at), high.max(at))
         });
         Scale::new(low.floor(), high.ceil())
     }
@@ -164,7 +164,7 @@ fn draw_row(axes: &Axes, row: &PercentileRow, y: f64) -> Markup {
     let marks = points
         .iter()
         .enumerate()
-        .map(|(n, at)| style::marker(n, at.0, at.1));
+        .map(|(n, &(x, y))| style::marker(n, x, y));
     all([
         name.text(&row.name),
         line.attr("d", style::path(points.iter().copied())).empty(),

@@ -156,9 +156,10 @@ impl RankPlot {
             label.coord("x", x).coord("y", y + 4.5).text(replica)
         };
         let ends = points.first().zip(points.last()).map(|(first, last)| {
+            let ((first_x, first_y), (last_x, last_y)) = (*first, *last);
             all([
-                replica_label((first.0 - 8.0, first.1), "end"),
-                replica_label((last.0 + 8.0, last.1), "start"),
+                replica_label((first_x - 8.0, first_y), "end"),
+                replica_label((last_x + 8.0, last_y), "start"),
             ])
         });
         all([style.line(curve(&points))].into_iter().chain(ends))

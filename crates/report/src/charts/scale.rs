@@ -29,13 +29,13 @@ impl Scale {
 
     /// Creates a scale that covers all `numbers` and starts and ends at round values.
     pub fn around(numbers: impl IntoIterator<Item = f64>) -> Scale {
-        let ends = numbers
+        let (low, high) = numbers
             .into_iter()
             .filter(|number| number.is_finite())
             .fold((f64::INFINITY, f64::NEG_INFINITY), |(low, high), number| {
                 (low.min(number), high.max(number))
             });
-        let tight = Scale::new(ends.0, ends.1);
+        let tight = Scale::new(low, high);
         let step = tight.step(DEFAULT_TICKS);
         Scale::new(
             (tight.low / step).floor() * step,

@@ -107,8 +107,10 @@ pub struct SlotChange {
     pub site: String,
     /// The worker or foreman that joined, left or changed size.
     pub name: String,
-    /// The slots of the worker or foreman before and after the change.
-    pub before_and_after: (u32, u32),
+    /// The slots of the worker or foreman before the change.
+    pub before: u32,
+    /// The slots of the worker or foreman after the change.
+    pub after: u32,
     /// The slots of the whole site.
     pub slots: u64,
 }
@@ -120,7 +122,7 @@ impl Slots {
         // Sum the effects of all changes. For example, growing from 2 to 6 slots 10 s before
         // `to_ms` adds 40 core seconds. Shrinking subtracts in the same way.
         let effect = |change: &SlotChange| {
-            (f64::from(change.before_and_after.1) - f64::from(change.before_and_after.0))
+            (f64::from(change.after) - f64::from(change.before))
                 * to_ms.saturating_sub(change.at_ms.max(from_ms)) as f64
                 / 1e3
         };
@@ -148,7 +150,8 @@ impl Slots {
             at_ms,
             site,
             name,
-            before_and_after: (before.unwrap_or(0), slots),
+            before: before.unwrap_or(0),
+            after: slots,
             slots: site_slots,
         });
     }

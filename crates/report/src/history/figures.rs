@@ -218,7 +218,7 @@ fn slot_series(changes: &[SlotChange], end: f64, to_axis_time: impl Fn(u64) -> f
         }
     }
     let series = points.into_iter().map(|(site, mut points)| {
-        let last = points.last().map_or(0.0, |point| point.1);
+        let last = points.last().map_or(0.0, |&(_, slots)| slots);
         points.push((end, last));
         let name = format!("slots at {site}");
         Series { name, points }
@@ -235,7 +235,7 @@ pub fn events(changes: &[SlotChange], begin_ms: u64, unit_s: f64) -> Vec<EventMa
     let mut groups: Vec<Vec<&SlotChange>> = Vec::new();
     for change in changes
         .iter()
-        .filter(|change| change.before_and_after.0 != change.before_and_after.1)
+        .filter(|change| change.before != change.after)
     {
         match groups.last_mut() {
             Some(group) if change.at_ms.saturating_sub(group[0].at_ms) <= merge_window_ms => {
@@ -268,10 +268,11 @@ fn describe_changes(group: &[&SlotChange]) -> String {
         let SlotChange {
             site,
             name,
-            before_and_after,
+            before,
+            after,
             ..
         } = only;
-        return match before_and_after {
+        return match (*before, *after) {
             (0, after) => format!("{site}/{name} came with {after} slots"),
             (before, 0) => format!("{site}/{name} left with {before} slots"),
             (before, after) => format!("{site}/{name} has {after} slots instead of {before}"),
@@ -282,18 +283,8 @@ fn describe_changes(group: &[&SlotChange]) -> String {
     let sum = |amount: fn(&SlotChange) -> u32| -> u64 {
         group.iter().map(|change| u64::from(amount(change))).sum()
     };
-    let added = sum(|change| {
-        change
-            .before_and_after
-            .1
-            .saturating_sub(change.before_and_after.0)
-    });
-    let removed = sum(|change| {
-        change
-            .before_and_after
-            .0
-            .saturating_sub(change.before_and_after.1)
-    });
+    let added = sum(|change| change.after.saturating_sub(change.before));
+    let removed = sum(|change| change.before.saturating_sub(change.after));
     let sites = sites.join(", ");
     match (added, removed) {
         (added, 0) => format!("{added} slots came at {sites}"),

@@ -123,7 +123,8 @@ impl AcceptedTcp {
     async fn serve(mut self, stream: TcpStream, permit: OwnedSemaphorePermit) {
         let tls_handshake = async {
             let mut stream = self.acceptor.accept(tls::prepare_socket(stream)).await?;
-            if stream.get_ref().1.alpn_protocol() == Some(tcp_streams::ALPN) {
+            let (_, session) = stream.get_ref();
+            if session.alpn_protocol() == Some(tcp_streams::ALPN) {
                 return tcp_streams::deliver(stream.into()).await.map(|()| None);
             }
             stream.write_u8(tunnel::VERSION).await?;

@@ -51,12 +51,15 @@ struct ForwardingState {
 
 /// Marks a request as being forwarded until the guard is dropped. The bytes are the request's
 /// signature.
-struct ForwardingGuard<'a>(&'a CertificateService, &'a [u8]);
+struct ForwardingGuard<'a> {
+    service: &'a CertificateService,
+    signature: &'a [u8],
+}
 
 impl Drop for ForwardingGuard<'_> {
     fn drop(&mut self) {
-        self.0
-            .with_forwarding(|state| state.forwarded_signatures.remove(self.1));
+        self.service
+            .with_forwarding(|state| state.forwarded_signatures.remove(self.signature));
     }
 }
 
@@ -227,7 +230,10 @@ impl CertificateService {
         {
             return None;
         }
-        let _guard = ForwardingGuard(self, &request.signature);
+        let _guard = ForwardingGuard {
+            service: self,
+            signature: &request.signature,
+        };
         let _permit = self.request_permits.acquire().await;
         // Connect anonymously, because this process's own certificate may have expired.
         let anonymous = Applicant::of(&self.credentials)

@@ -311,7 +311,8 @@ async fn while_open<T>(
 
 /// Returns whether the stream's peer presented the first of `keys`, the key of the link's peer.
 fn has_key(stream: &TlsOverTcp, keys: &[Digest]) -> bool {
-    let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+    let (_, session) = stream.get_ref();
+    let chain = session.peer_certificates().unwrap_or_default();
     chain
         .first()
         .is_some_and(|certificate| keys_of(certificate).first() == keys.first())

@@ -355,7 +355,7 @@ impl Certificate {
             CertifiedKey::from_der(chain, key.clone_key(), &tls::provider())
                 .map_err(|_| PemError::OtherKey)
         };
-        let (begins_ms, ends_ms) = validity_ms(&leaf)?;
+        let ValidityPeriod { begins_ms, ends_ms } = validity_ms(&leaf)?;
         let peer = federation_of(&authority)
             .ok()
             .and_then(|federation| peer_of(&leaf, &federation).ok());
@@ -468,13 +468,22 @@ pub(super) fn public_key_of(certificate: &CertificateDer<'_>) -> Result<Vec<u8>,
     Ok(certificate.public_key().subject_public_key.data.to_vec())
 }
 
-/// Returns the start and end of a certificate's validity, in milliseconds since 1970.
-pub(super) fn validity_ms(leaf: &CertificateDer<'_>) -> Result<(u64, u64), PemError> {
+/// The start and end of a certificate's validity, in milliseconds since 1970.
+#[derive(Debug)]
+pub(super) struct ValidityPeriod {
+    pub begins_ms: u64,
+    pub ends_ms: u64,
+}
+
+pub(super) fn validity_ms(leaf: &CertificateDer<'_>) -> Result<ValidityPeriod, PemError> {
     let (_, parsed) = X509Certificate::from_der(leaf).map_err(|_| PemError::NotACertificate)?;
     let validity = parsed.validity();
     let to_ms =
         |time: x509_parser::time::ASN1Time| u64::try_from(time.timestamp()).unwrap_or(0) * 1_000;
-    Ok((to_ms(validity.not_before), to_ms(validity.not_after)))
+    Ok(ValidityPeriod {
+        begins_ms: to_ms(validity.not_before),
+        ends_ms: to_ms(validity.not_after),
+    })
 }
 
 /// Returns a certificate's DER-encoded `SubjectPublicKeyInfo`.

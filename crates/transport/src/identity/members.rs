@@ -72,7 +72,7 @@ impl Authority {
         Some(JoinedMember {
             peer: peer_of(leaf, &self.federation).ok()?,
             key,
-            expires_ms: validity_ms(leaf).ok()?.1,
+            expires_ms: validity_ms(leaf).ok()?.ends_ms,
             predates_rotation: self.trusted.issuer_of(leaf).as_ref() != Some(&self.certificate),
             has_untrusted_issuer: self.trusted.issuer_of(leaf).is_none(),
             revoked: self.trusted.revocation(&[key]),

@@ -165,7 +165,9 @@ impl Applicant {
 
 /// Returns when a certificate was issued, in milliseconds since 1970.
 pub(crate) fn issued_ms(leaf: &CertificateDer<'_>) -> Result<u64, IdentityError> {
-    let (begins_ms, _) = validity_ms(leaf).map_err(IdentityError::Unusable)?;
+    let begins_ms = validity_ms(leaf)
+        .map_err(IdentityError::Unusable)?
+        .begins_ms;
     Ok(begins_ms + CLOCK_SLACK.as_millis() as u64)
 }
 
@@ -211,7 +213,9 @@ pub(crate) fn check_signer(
     federation: &str,
     signer: &CertificateDer<'_>,
 ) -> Result<(Peer, Vec<Digest>), CertificateRefusal> {
-    let (_, ends_ms) = validity_ms(signer).map_err(|_| CertificateRefusal::Malformed)?;
+    let ends_ms = validity_ms(signer)
+        .map_err(|_| CertificateRefusal::Malformed)?
+        .ends_ms;
     let signer_peer =
         member_of(trusted, federation, signer).ok_or(CertificateRefusal::OtherFederation)?;
     let keys = keys_of(signer);

@@ -120,7 +120,9 @@ impl Authority {
         list.authorities.truncate(1);
         // Drop revocations from before the rotation. Those keys have certificates only from the old
         // authority, which is no longer trusted, so they are refused anyway.
-        let (begins_ms, _) = validity_ms(&self.certificate).map_err(IdentityError::Unusable)?;
+        let begins_ms = validity_ms(&self.certificate)
+            .map_err(IdentityError::Unusable)?
+            .begins_ms;
         // Certificates are backdated by `CLOCK_SLACK`, so this is the time of the rotation.
         let rotated_ms = begins_ms + CLOCK_SLACK.as_millis() as u64;
         list.revoked

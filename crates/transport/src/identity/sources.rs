@@ -39,8 +39,16 @@ pub(super) struct Sources {
     /// Fallback credentials that workers share while the authority is unreachable and cannot issue
     /// a certificate for each worker.
     shared: Option<Credentials>,
-    /// Recently refused certificate requests, as (requester, reason, milliseconds since 1970).
-    refusals: VecDeque<(Peer, CertificateRefusal, u64)>,
+    /// Recently refused certificate requests, newest first.
+    refusals: VecDeque<RefusedRequest>,
+}
+
+/// A member's certificate request that was refused.
+struct RefusedRequest {
+    member: Peer,
+    reason: CertificateRefusal,
+    /// The time of the refusal, in milliseconds since 1970.
+    at_ms: u64,
 }
 
 /// The state of the certificates that a process is responsible for renewing.
@@ -178,10 +186,12 @@ impl Credentials {
     /// Records that a member's certificate request was refused.
     pub(crate) fn record_refusal(&self, member: Peer, refusal: &CertificateRefusal) {
         self.with_sources(|sources| {
-            sources.refusals.retain(|(known, ..)| *known != member);
-            sources
-                .refusals
-                .push_front((member, refusal.clone(), wall_ms()));
+            sources.refusals.retain(|refused| refused.member != member);
+            sources.refusals.push_front(RefusedRequest {
+                member,
+                reason: refusal.clone(),
+                at_ms: wall_ms(),
+            });
             sources.refusals.truncate(REFUSALS_MAX);
         });
     }
@@ -196,13 +206,11 @@ impl Credentials {
             let recent = sources
                 .refusals
                 .iter()
-                .filter(|(.., at_ms)| now_ms.abs_diff(*at_ms) < REFUSAL_SHOWN_MS);
-            notes.extend(
-                recent.map(|(member, refusal, _)| NoteKind::CertificateRefused {
-                    peer: member.clone(),
-                    reason: refusal.to_string(),
-                }),
-            );
+                .filter(|refused| now_ms.abs_diff(refused.at_ms) < REFUSAL_SHOWN_MS);
+            notes.extend(recent.map(|refused| NoteKind::CertificateRefused {
+                peer: refused.member.clone(),
+                reason: refused.reason.to_string(),
+            }));
             RenewalReport { expires_ms, notes }
         })
     }

@@ -112,7 +112,7 @@ impl TrustedKeys {
 
     /// Returns the trusted authority that issued a certificate, ignoring the validity period.
     pub(crate) fn issuer_of(&self, leaf: &CertificateDer<'_>) -> Option<CertificateDer<'static>> {
-        let (_, ends_ms) = validity_ms(leaf).ok()?;
+        let ends_ms = validity_ms(leaf).ok()?.ends_ms;
         // Verify as of one second before the expiry, so that an expired certificate also passes.
         let (current, at_ms) = (self.known(), ends_ms.saturating_sub(1_000));
         let has_issued = |authority: &&CertificateDer<'static>| match current.authorities.len() {

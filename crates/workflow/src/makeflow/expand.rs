@@ -103,11 +103,11 @@ impl<'a> Part<'a> {
     pub fn expand(self, scope: Scope<'_>) -> Result<String, SyntaxError> {
         let mut expanded = String::with_capacity(self.end - self.start);
         // The kind of the open quote, and its offset for the error if it is never closed.
-        let mut quote = (Quote::None, self.start);
+        let (mut quote, mut quote_offset) = (Quote::None, self.start);
         let mut position = self.start;
         while let Some(c) = self.text[position..self.end].chars().next() {
             let next = position + c.len_utf8();
-            match (quote.0, c) {
+            match (quote, c) {
                 (Quote::None, '#') => break,
                 (quoting, '\\') => {
                     let escaped = self.text[next..self.end].chars().next();
@@ -138,16 +138,18 @@ impl<'a> Part<'a> {
                 (before, c) => {
                     let after = before.after(c);
                     if after != before {
-                        quote = (after, position);
+                        (quote, quote_offset) = (after, position);
                     }
                     expanded.push(c);
                 }
             }
             position = next;
         }
-        match quote.0 {
+        match quote {
             Quote::None => Ok(expanded),
-            Quote::Single | Quote::Double => Err(self.error(quote.1, "this quote is not closed")),
+            Quote::Single | Quote::Double => {
+                Err(self.error(quote_offset, "this quote is not closed"))
+            }
         }
     }
 
@@ -240,13 +242,13 @@ impl Words {
     /// `scope` is `None`, variables are not expanded.
     fn add(&mut self, part: Part<'_>, scope: Option<Scope<'_>>) -> Result<(), SyntaxError> {
         // The kind of the open quote, and its offset for the error if it is never closed.
-        let mut quote = (Quote::None, part.start);
+        let (mut quote, mut quote_offset) = (Quote::None, part.start);
         let mut position = part.start;
         while let Some(c) = part.text[position..part.end].chars().next() {
             let next = position + c.len_utf8();
             let rest = &part.text[next..part.end];
             let mut end = next;
-            match (quote.0, c) {
+            match (quote, c) {
                 (Quote::None, '#') => break,
                 (Quote::None, '-') if rest.starts_with('>') => {
                     self.end();
@@ -285,7 +287,7 @@ impl Words {
                     if after == before {
                         self.push(c);
                     } else {
-                        quote = (after, position);
+                        (quote, quote_offset) = (after, position);
                         // A quote starts a word. The word is dropped if it stays empty.
                         self.current.get_or_insert_default();
                     }
@@ -296,9 +298,11 @@ impl Words {
                 .map_err(|message| part.error(position, message))?;
             position = end;
         }
-        match quote.0 {
+        match quote {
             Quote::None => Ok(()),
-            Quote::Single | Quote::Double => Err(part.error(quote.1, "this quote is not closed")),
+            Quote::Single | Quote::Double => {
+                Err(part.error(quote_offset, "this quote is not closed"))
+            }
         }
     }
 

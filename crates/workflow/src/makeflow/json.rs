@@ -92,7 +92,8 @@ pub fn from_json(value: &Value) -> Result<Makeflow, InvalidWorkflow> {
             last_seen.insert(Arc::clone(&category), (variables, Arc::from_iter(entries)));
         }
         if let Some(rule) = makeflow.rules.last_mut() {
-            rule.environment = Arc::clone(&last_seen[&category].1);
+            let (_, environment) = &last_seen[&category];
+            rule.environment = Arc::clone(environment);
         }
     }
     Ok(makeflow)

@@ -216,9 +216,9 @@ fn apply_expansion(operation: &str, value: &Value) -> Option<Value> {
         }
         // For `a.b.c`: `%.*` gives `a.b`, `%%.*` gives `a`, `#*.` gives `b.c`, and `##*.` gives
         // `c`.
-        ('%', Some(start), _) => split(start, !is_doubled).map_or(&*text, |halves| halves.0),
+        ('%', Some(start), _) => split(start, !is_doubled).map_or(&*text, |(before, _)| before),
         ('%', None, _) => text.strip_suffix(operand).unwrap_or(&text),
-        ('#', _, Some(end)) => split(end, is_doubled).map_or(&*text, |halves| halves.1),
+        ('#', _, Some(end)) => split(end, is_doubled).map_or(&*text, |(_, after)| after),
         ('#', _, None) => text.strip_prefix(operand).unwrap_or(&text),
         _ => return None,
     };

@@ -84,7 +84,8 @@ fn read_expression(text: &str, sources: &ArgumentSources) -> Braces {
 fn read_plain(before: &str, content: &str, sources: &ArgumentSources) -> Braces {
     let argument = |position, part| Braces::Placeholder(Placeholder::Argument(position, part));
     let (name, part) = ArgumentPart::split(content);
-    let is_position = split_number(name).1.is_empty();
+    let (_, after_number) = split_number(name);
+    let is_position = after_number.is_empty();
     match content {
         "#" => return Braces::Placeholder(Placeholder::Number { digits: 1 }),
         "%" => return Braces::Placeholder(Placeholder::Slot),

@@ -13,15 +13,29 @@ use crate::describe::arguments::{
 };
 use crate::describe::sandbox_path::local_path;
 
-/// Returns the words of the command, its argument sources, and any warnings.
-pub(super) fn parse_arguments(
-    spec: &EnsembleSpec,
-) -> Result<(Vec<String>, ArgumentSources, Vec<String>), EnsembleError> {
+/// A command line, split into the command and its argument sources.
+pub(super) struct ParsedArguments {
+    /// The words of the command.
+    pub words: Vec<String>,
+    pub sources: ArgumentSources,
+    pub warnings: Vec<String>,
+}
+
+/// Splits the command line of `spec`, and reads its argument lists.
+pub(super) fn parse_arguments(spec: &EnsembleSpec) -> Result<ParsedArguments, EnsembleError> {
     if let Some(map) = &spec.map {
-        return Ok((spec.command.clone(), map.sources()?, Vec::new()));
+        return Ok(ParsedArguments {
+            words: spec.command.clone(),
+            sources: map.sources()?,
+            warnings: Vec::new(),
+        });
     }
     if spec.is_verbatim {
-        return Ok((spec.command.clone(), ArgumentSources::default(), Vec::new()));
+        return Ok(ParsedArguments {
+            words: spec.command.clone(),
+            sources: ArgumentSources::default(),
+            warnings: Vec::new(),
+        });
     }
     let options = &spec.argument_options;
     let parse_list = |text: &str| {
@@ -69,7 +83,11 @@ pub(super) fn parse_arguments(
     if options.has_plus {
         sources.enable_plus();
     }
-    Ok((command, sources, warnings))
+    Ok(ParsedArguments {
+        words: command,
+        sources,
+        warnings,
+    })
 }
 
 fn read_argument_table(

@@ -87,12 +87,19 @@ pub(super) struct DirectInputs {
     /// Hashes of the paths that earlier tasks have named.
     seen_paths: HashSet<u64>,
     hasher: RandomState,
-    /// The `(number, bytes on disk)` of each copy that a worker may not have taken yet, oldest
-    /// first. The number identifies the copy's file in `dir`.
-    waiting_copies: VecDeque<(u64, u64)>,
+    /// The copies that a worker may not have taken yet, oldest first.
+    waiting_copies: VecDeque<WaitingCopy>,
     waiting_bytes: u64,
     waiting_bytes_max: u64,
     next_number: u64,
+}
+
+/// A copy of an input that waits for a worker.
+#[derive(Debug)]
+struct WaitingCopy {
+    /// Identifies the copy's file in the directory of copies.
+    number: u64,
+    disk_bytes: u64,
 }
 
 impl DirectInputs {
@@ -149,8 +156,10 @@ impl DirectInputs {
             .inspect_err(|error| self.discard_copies_if_full(error))
             .ok()?;
         self.next_number += 1;
-        self.waiting_copies
-            .push_back((input.number, disk_bytes(input.bytes)));
+        self.waiting_copies.push_back(WaitingCopy {
+            number: input.number,
+            disk_bytes: disk_bytes(input.bytes),
+        });
         self.waiting_bytes += disk_bytes(input.bytes);
         Some(input)
     }
@@ -159,12 +168,13 @@ impl DirectInputs {
     /// counting the oldest copies that workers have taken.
     fn has_space_for(&mut self, bytes: u64) -> bool {
         while self.waiting_bytes + disk_bytes(bytes) > self.waiting_bytes_max {
-            let is_taken = |copy: &&(u64, u64)| !DirectInput::path(&self.dir, copy.0).exists();
-            let Some(&(_, freed_bytes)) = self.waiting_copies.front().filter(is_taken) else {
+            let is_taken =
+                |copy: &&WaitingCopy| !DirectInput::path(&self.dir, copy.number).exists();
+            let Some(taken) = self.waiting_copies.front().filter(is_taken) else {
                 return false;
             };
+            self.waiting_bytes -= taken.disk_bytes;
             self.waiting_copies.pop_front();
-            self.waiting_bytes -= freed_bytes;
         }
         true
     }
@@ -174,7 +184,7 @@ impl DirectInputs {
     fn discard_copies_if_full(&mut self, error: &io::Error) {
         use io::ErrorKind::{QuotaExceeded, StorageFull};
         if matches!(error.kind(), StorageFull | QuotaExceeded) {
-            for (number, _) in self.waiting_copies.drain(..) {
+            for WaitingCopy { number, .. } in self.waiting_copies.drain(..) {
                 // Ignore errors, because a worker may already have taken the copy.
                 fs::remove_file(DirectInput::path(&self.dir, number)).ok();
             }

@@ -17,6 +17,16 @@ use crate::describe::arguments::{PlaceholderText, Row};
 use crate::describe::task_options::identity_of;
 use crate::records::signer::Signer;
 
+/// An output directory that differs per task.
+#[derive(Debug)]
+pub(super) struct PerTaskOutputDirs {
+    dir: PlaceholderText,
+    /// The working directory, to which `dir` is relative.
+    base: PathBuf,
+    /// Authenticates each task's output path.
+    signer: Signer,
+}
+
 impl Ensemble {
     /// Adds the ensemble's tasks to the submit with this key.
     pub fn join_submit(&mut self, key: SubmitKey) {
@@ -33,7 +43,11 @@ impl Ensemble {
     /// command can trust it when reading it back from the master.
     pub fn store_output_dir(&mut self, dir: &PlaceholderText, base: PathBuf, signer: Signer) {
         if dir.has_placeholders() {
-            self.per_task_output_dirs = Some((dir.clone(), base, signer));
+            self.per_task_output_dirs = Some(PerTaskOutputDirs {
+                dir: dir.clone(),
+                base,
+                signer,
+            });
         } else {
             self.settings.output_dir = Some(signer.output_dir(&base, dir.fill(&Row::empty())));
         }
@@ -72,7 +86,7 @@ impl Ensemble {
     }
 
     pub(super) fn output_dir_of(&self, row: &Row, sandbox_row: &Row) -> Option<Arc<OutputDir>> {
-        let (dir, base, signer) = self.per_task_output_dirs.as_ref()?;
+        let PerTaskOutputDirs { dir, base, signer } = self.per_task_output_dirs.as_ref()?;
         Some(signer.output_dir(base, self.fill_path(dir, row, sandbox_row)))
     }
 }

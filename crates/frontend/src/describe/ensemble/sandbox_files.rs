@@ -99,8 +99,10 @@ impl SandboxFiles {
         if self.files.len() > SEPARATE_FILES_MAX {
             return Vec::new();
         }
-        let stored =
-            (self.files.iter()).filter(|entry| matches!(entry.1.contents, Contents::Stored(..)));
+        let stored = self
+            .files
+            .iter()
+            .filter(|(_, file)| matches!(file.contents, Contents::Stored(..)));
         let directories = Vec::from_iter(stored.map(|(name, _)| name));
         let mut files = self.local_files();
         files.retain(|(name, _)| {

@@ -22,16 +22,23 @@ use crate::Client;
 use crate::describe::ensemble::{Ensemble, InputFiles, TaskDigests};
 use crate::submit::submit_ensemble::join_blocking;
 
-/// Compares the killed run's pending tasks with `ensemble`, the tasks of the new command. Returns
-/// the matching tasks, keyed by their position in `ensemble`, and the set of unmatched tasks.
+/// The pending tasks of a killed run.
+#[derive(Debug, Default)]
+pub(crate) struct KilledRunTasks {
+    /// The tasks that match a task of the new command, keyed by that task's position.
+    pub matched: BTreeMap<u64, TaskId>,
+    pub unmatched: TaskSet,
+}
+
+/// Compares the killed run's pending tasks with `ensemble`, the tasks of the new command.
 pub(crate) async fn find_open_tasks(
     client: &Client,
     master_name: &str,
     job_log: &Path,
     ensemble: &Arc<Ensemble>,
-) -> Result<(BTreeMap<u64, TaskId>, TaskSet), CommandError> {
+) -> Result<KilledRunTasks, CommandError> {
     let Some(key) = submit_key(job_log) else {
-        return Ok(Default::default());
+        return Ok(KilledRunTasks::default());
     };
     let resume_file_tasks = ResumeFile::open(master_name, job_log)?
         .find(client, ensemble)
@@ -51,7 +58,7 @@ pub(crate) async fn find_open_tasks(
         .await?
         .unwrap_or_default();
     if unmatched.is_empty() {
-        return Ok((matched, unmatched));
+        return Ok(KilledRunTasks { matched, unmatched });
     }
     let (mut files, ensemble) = (
         InputFiles::with_hash_cache().with_site_data(client.data_finder()),
@@ -83,7 +90,7 @@ pub(crate) async fn find_open_tasks(
                 unmatched.remove(*matched.entry(position).or_insert(rows.first));
             }
         }
-        Ok((matched, unmatched))
+        Ok(KilledRunTasks { matched, unmatched })
     };
     join_blocking(spawn_blocking(compare)).await
 }

@@ -137,6 +137,6 @@ fn has_newer_predecessor(context: &SubmitContext, task: TaskId) -> bool {
         .iter()
         .any(|dependency| match dependency {
             TaskDependency::Common(common) => common.last >= task,
-            TaskDependency::Each(ranges) => ranges.iter().any(|range| range.1 >= task),
+            TaskDependency::Each(ranges) => ranges.iter().any(|&(_, last)| last >= task),
         })
 }

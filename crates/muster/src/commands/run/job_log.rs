@@ -191,9 +191,16 @@ fn invalid_line_error(line: usize) -> io::Error {
     ))
 }
 
-/// Parses a line into the task's number, success flag and command. Returns `None` for the header,
-/// for a line truncated by a killed run, and for a cancelled task logged by an earlier release.
-fn parse_line(line: &str, is_last: bool) -> Result<Option<(u64, bool, String)>, ()> {
+/// The columns of a task's line that are needed to resume a run.
+struct JobLogLine {
+    number: u64,
+    has_succeeded: bool,
+    command: String,
+}
+
+/// Parses a line. Returns `None` for the header, for a line truncated by a killed run, and for a
+/// cancelled task logged by an earlier release.
+fn parse_line(line: &str, is_last: bool) -> Result<Option<JobLogLine>, ()> {
     let fields: Vec<&str> = line.splitn(9, '\t').map(str::trim).collect();
     // A complete line has nine columns. A shorter line counts as truncated if it is the last line
     // or begins with a task number.
@@ -215,11 +222,11 @@ fn parse_line(line: &str, is_last: bool) -> Result<Option<(u64, bool, String)>, 
     let unquoted = command
         .strip_prefix('"')
         .and_then(|rest| rest.strip_suffix('"'));
-    Ok(Some((
+    Ok(Some(JobLogLine {
         number,
-        (code, signal) == (0, 0),
-        unquoted.map_or_else(|| command.to_owned(), |field| field.replace("\"\"", "\"")),
-    )))
+        has_succeeded: (code, signal) == (0, 0),
+        command: unquoted.map_or_else(|| command.to_owned(), |field| field.replace("\"\"", "\"")),
+    }))
 }
 
 /// Returns whether the run that wrote a log was killed in the middle of a line.
@@ -230,6 +237,13 @@ fn ends_with_partial_line(path: &Path) -> io::Result<bool> {
     Ok(last != *b"\n")
 }
 
+/// A task's outcome in the log. Outcomes are ordered by line number.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct LoggedOutcome {
+    line_number: usize,
+    has_succeeded: bool,
+}
+
 /// Maps each logged task's position to whether it succeeded. A task's last line takes precedence.
 ///
 /// A position is a task's index in the current ensemble, starting at 0. A logged task is first
@@ -237,8 +251,7 @@ fn ends_with_partial_line(path: &Path) -> io::Result<bool> {
 /// another command. For example, `x` moves from task 1 to task 2 when `::: x` becomes `::: w x`.
 /// The ensemble is then searched for the logged command.
 fn find_logged_outcomes(log: impl BufRead, ensemble: &Ensemble) -> io::Result<BTreeMap<u64, bool>> {
-    // Each value holds the line number and whether the task succeeded.
-    let mut outcomes: BTreeMap<u64, (usize, bool)> = BTreeMap::new();
+    let mut outcomes: BTreeMap<u64, LoggedOutcome> = BTreeMap::new();
     // Accept two spellings of each command, because earlier releases logged the file names used in
     // the sandbox.
     let command_spellings = |position| {
@@ -248,20 +261,27 @@ fn find_logged_outcomes(log: impl BufRead, ensemble: &Ensemble) -> io::Result<BT
         ]
         .map(|command| quote_command(&command))
     };
-    // Log lines whose task number no longer matches their command. The layout is `command -> logged
-    // task number -> (line number, has succeeded)`.
-    let mut renumbered: HashMap<String, BTreeMap<u64, (usize, bool)>> = HashMap::new();
+    // Log lines whose task number no longer matches their command, by command and logged number.
+    let mut renumbered: HashMap<String, BTreeMap<u64, LoggedOutcome>> = HashMap::new();
     let mut lines = log.split(b'\n').zip(1..).peekable();
     while let Some((line, line_number)) = lines.next() {
         let line = line?;
         let line = String::from_utf8_lossy(line.strip_suffix(b"\r").unwrap_or(&line));
         let parsed = parse_line(&line, line_number > 1 && lines.peek().is_none())
             .map_err(|()| invalid_line_error(line_number))?;
-        let Some((number, has_succeeded, command)) = parsed else {
+        let Some(JobLogLine {
+            number,
+            has_succeeded,
+            command,
+        }) = parsed
+        else {
             continue;
         };
         let is_same = |position: &u64| command_spellings(*position).contains(&command);
-        let outcome = (line_number, has_succeeded);
+        let outcome = LoggedOutcome {
+            line_number,
+            has_succeeded,
+        };
         match ensemble.position_of(number).filter(is_same) {
             Some(position) => outcomes.insert(position, outcome),
             None => renumbered
@@ -276,7 +296,7 @@ fn find_logged_outcomes(log: impl BufRead, ensemble: &Ensemble) -> io::Result<BT
         outcomes.sort_unstable();
         (command, outcomes)
     };
-    let mut renumbered: HashMap<String, Vec<(usize, bool)>> =
+    let mut renumbered: HashMap<String, Vec<LoggedOutcome>> =
         renumbered.into_iter().map(sorted).collect();
     let mut unmatched: usize = renumbered.values().map(Vec::len).sum();
     for position in 0..ensemble.task_count().min(SEARCHED_TASKS_MAX) {
@@ -284,10 +304,13 @@ fn find_logged_outcomes(log: impl BufRead, ensemble: &Ensemble) -> io::Result<BT
             break;
         }
         let known = outcomes.get(&position).copied();
-        // Outcomes are `(line number, has succeeded)`. Use a renumbered line if this task has no
-        // outcome yet, or if the line comes later in the log and has the opposite result.
-        let changes_outcome = |outcome: &mut (usize, bool)| {
-            known.is_none_or(|earlier| outcome.0 > earlier.0 && outcome.1 != earlier.1)
+        // Use a renumbered line if this task has no outcome yet, or if the line comes later in the
+        // log and has the opposite result.
+        let changes_outcome = |outcome: &mut LoggedOutcome| {
+            known.is_none_or(|earlier| {
+                outcome.line_number > earlier.line_number
+                    && outcome.has_succeeded != earlier.has_succeeded
+            })
         };
         let take = |command: &String| renumbered.get_mut(command)?.pop_if(changes_outcome);
         if let Some(outcome) = command_spellings(position).iter().find_map(take) {
@@ -297,7 +320,7 @@ fn find_logged_outcomes(log: impl BufRead, ensemble: &Ensemble) -> io::Result<BT
     }
     Ok(outcomes
         .into_iter()
-        .map(|(position, outcome)| (position, outcome.1))
+        .map(|(position, outcome)| (position, outcome.has_succeeded))
         .collect())
 }
 

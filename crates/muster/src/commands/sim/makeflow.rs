@@ -160,8 +160,9 @@ fn rule_run_times(args: &MakeflowArgs, makeflow: &Makeflow) -> Result<Vec<u64>, 
     for (rule, time) in &logged {
         if let Some(rule) = makeflow.rules.get(*rule as usize) {
             for category in [&*rule.category, ""] {
-                let sum_and_count = sum_and_count.entry(category).or_default();
-                *sum_and_count = (sum_and_count.0 + time, sum_and_count.1 + 1);
+                let (sum, count) = sum_and_count.entry(category).or_default();
+                *sum += time;
+                *count += 1;
             }
         }
     }

@@ -40,7 +40,7 @@ use super::copy_role::{CopyRole, RoleFile};
 use super::{primary_record, requests, settings};
 use crate::catalog::CatalogClient;
 use crate::daemon::{DaemonError, DaemonOptions};
-use crate::driver::mirror_feed::FeedState;
+use crate::driver::mirror_feed::{FeedState, StandbyProgress};
 use crate::driver::{Copies, MirrorFeed, SuccessorNotice};
 
 /// The arguments of `PrimaryTasks::start`.
@@ -438,7 +438,7 @@ impl PrimaryDriver {
         let is_reachable = feed
             .standby
             .as_ref()
-            .is_none_or(|(host, ..)| !feed.unreachable_hosts.contains_key(host));
+            .is_none_or(|standby| !feed.unreachable_hosts.contains_key(&standby.host));
         let inputs = [
             Some(PrimaryInput::Appended(feed.last_record)),
             Some(PrimaryInput::AllowTakeOver(
@@ -471,11 +471,11 @@ impl PrimaryDriver {
             PrimaryOutput::BeginMirror(link, mirror) => {
                 feed.is_standby_denied = false;
                 feed.backlog = Some(Backlog::after(feed.last_record));
-                // The standby's host, its state, and the last record that it has confirmed.
-                feed.standby = self
-                    .links
-                    .get(&link)
-                    .map(|(host, _)| (host.clone(), StandbyState::Lost, Lsn(0)));
+                feed.standby = self.links.get(&link).map(|(host, _)| StandbyProgress {
+                    host: host.clone(),
+                    state: StandbyState::Lost,
+                    confirmed: Lsn(0),
+                });
                 self.send_link_command(link, LinkCommand::Send(mirror, None));
             }
             PrimaryOutput::Resume(link, position) => self.send_link_command(
@@ -517,7 +517,12 @@ impl PrimaryDriver {
             feed.redirects_users = new_state == StandbyState::Blocking;
             self.next_redirect = now + REDIRECT_INTERVAL;
         }
-        let Some((host, state, confirmed)) = &mut feed.standby else {
+        let Some(StandbyProgress {
+            host,
+            state,
+            confirmed,
+        }) = &mut feed.standby
+        else {
             return;
         };
         *confirmed = self.machine.confirmed().unwrap_or(*confirmed);

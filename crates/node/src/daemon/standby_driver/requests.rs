@@ -30,6 +30,7 @@ use super::primary::{Event, LinkCommand, PrimaryContext};
 use super::{HEARTBEAT_INTERVAL, pipe, sender, settings};
 use crate::catalog::addresses::resolve;
 use crate::copy_request::{read_message, write_message};
+use crate::driver::mirror_feed::RefusedHost;
 use crate::driver::{MirrorFeed, SuccessorNotice};
 
 /// Starts a task for each connection.
@@ -328,14 +329,14 @@ impl Connection {
         let key = self.link.member_key().ok_or(CopyRefusal::NotOwner)?;
         if !self.is_listed_or_own_host() && !self.has_authority_key(key).await {
             let now = self.context.clock.now();
-            let previous_refusal =
-                self.context
-                    .feed
-                    .lock()
-                    .last_refused_host
-                    .replace((now, host.to_owned(), key));
+            let refused = RefusedHost {
+                at: now,
+                host: host.to_owned(),
+                key,
+            };
+            let previous_refusal = self.context.feed.lock().last_refused_host.replace(refused);
             // Warn only once while the same host keeps retrying.
-            if previous_refusal.is_none_or(|(.., refused)| refused != key) {
+            if previous_refusal.is_none_or(|previous| previous.key != key) {
                 tracing::warn!(%host, "a host may not be the standby; to allow it: muster master allow-standby {key}");
             }
             return Err(CopyRefusal::HostNotAllowed(key));
@@ -344,7 +345,7 @@ impl Connection {
             .feed
             .lock()
             .last_refused_host
-            .take_if(|(.., refused)| *refused == key);
+            .take_if(|refused| refused.key == key);
         if master.is_some_and(|master| master != self.context.master) {
             Err(CopyRefusal::OtherProject)
         } else {

@@ -61,11 +61,10 @@ pub(super) fn diagram(federation: &Federation<'_>, warnings: &BTreeSet<Warning>)
         elements.push(draw_site_box(*corner, site, is_warned));
     }
     let rows = federation.projects.len().clamp(1, BOXES_MAX);
+    let (_, last_project_top) = project_corner(rows - 1);
     let bottom = corners
         .values()
-        .fold(project_corner(rows - 1).1, |lowest_y, corner| {
-            lowest_y.max(corner.1)
-        });
+        .fold(last_project_top, |lowest_y, &(_, top)| lowest_y.max(top));
     let is_truncated =
         federation.projects.len() > BOXES_MAX || corners.len() < federation.sites.len();
     let truncation_note = if is_truncated {
@@ -156,11 +155,12 @@ fn collect_links<'a>(
 
 /// Draws a curved link between two boxes. Its width grows with the logarithm of `running`.
 fn draw_link(from: Corner, to: Corner, class: &str, running: u64, is_silent: bool) -> Markup {
-    let (x0, y0) = (from.0 + BOX_WIDTH_PX, from.1 + BOX_HEIGHT_PX / 2.0);
+    let ((from_left, from_top), (to_left, to_top)) = (from, to);
+    let (x0, y0) = (from_left + BOX_WIDTH_PX, from_top + BOX_HEIGHT_PX / 2.0);
     // If both sites are in the last column, connect their right edges.
-    let x1 = if from.0 < to.0 { to.0 } else { x0 };
+    let x1 = if from_left < to_left { to_left } else { x0 };
     let (y1, bend) = (
-        to.1 + BOX_HEIGHT_PX / 2.0,
+        to_top + BOX_HEIGHT_PX / 2.0,
         (x0 + MARGIN_PX).max((x0 + x1) / 2.0),
     );
     let [x0, y0, x1, y1, bend] = [x0, y0, x1, y1, bend].map(px);
@@ -186,7 +186,8 @@ fn draw_site_box(corner: Corner, site: &Site<'_>, has_warning: bool) -> Markup {
         };
         format!("{} {noun}, {used} of {total} cores", count(summary.workers))
     };
-    let (width, mut left, top) = (BOX_WIDTH_PX - 32.0, corner.0 + 16.0, corner.1 + 53.0);
+    let (box_left, box_top) = corner;
+    let (width, mut left, top) = (BOX_WIDTH_PX - 32.0, box_left + 16.0, box_top + 53.0);
     let track = rectangle("track", (left, top), width, 10.0);
     let end = left + width;
     let parts = site.project_loads.iter().map(|project_load| {
@@ -239,6 +240,7 @@ fn replica_row(replicas: &[(String, Option<&str>)]) -> Markup {
 /// Draws a box of text. The first line is the title (CSS class `direct`), and the other lines are
 /// styled like axis labels (`tick`).
 fn draw_box(corner: Corner, lines: &[String], has_warning: bool) -> Markup {
+    let (box_left, box_top) = corner;
     let class = if has_warning { "node warned" } else { "node" };
     let lines = lines.iter().enumerate().map(|(row, line)| {
         let (class, max_chars) = if row == 0 {
@@ -247,16 +249,16 @@ fn draw_box(corner: Corner, lines: &[String], has_warning: bool) -> Markup {
             ("tick", 36)
         };
         label(
-            corner.0 + 16.0,
-            corner.1 + 23.0 + 20.0 * row as f64,
+            box_left + 16.0,
+            box_top + 23.0 + 20.0 * row as f64,
             class,
             &shorten(line, max_chars),
         )
     });
     let mark = has_warning.then(|| {
         label(
-            corner.0 + BOX_WIDTH_PX - 18.0,
-            corner.1 + 23.0,
+            box_left + BOX_WIDTH_PX - 18.0,
+            box_top + 23.0,
             "warning",
             "!",
         )

@@ -165,7 +165,8 @@ impl Value {
 impl Container<(Rc<str>, Value)> {
     pub fn field(&self, name: &str) -> Option<&Value> {
         let index = self.binary_search_by_key(&name, |(name, _)| name).ok()?;
-        Some(&self.items[index].1)
+        let (_, value) = &self.items[index];
+        Some(value)
     }
 }
 

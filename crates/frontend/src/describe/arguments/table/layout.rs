@@ -95,8 +95,9 @@ fn choose(
     // If the best layout fits poorly, try whitespace as the separator. The result is considered if
     // it has a used name, or if it has several columns and rows of equal width.
     if !best.has_used_name && (best.width == 1 || best.ragged_row().is_some()) {
-        let blanks = read_with_whitespace()
-            .filter(|layout| layout.has_used_name || layout.rank() == (false, true, true));
+        let blanks = read_with_whitespace().filter(|layout| {
+            layout.has_used_name || layout.width > 1 && layout.ragged_row().is_none()
+        });
         let is_needed = |blanks: &Layout| blanks.has_used_name || uses_second_column(purpose);
         match blanks {
             Some(blanks) if is_needed(&blanks) => return Some(blanks),
@@ -127,6 +128,15 @@ fn uses_second_column(purpose: Purpose<'_>) -> bool {
         Purpose::Arguments(names) => names.iter().any(is_beyond_first),
         Purpose::Measurements => true,
     }
+}
+
+/// How well a layout fits a table. Ranks are compared field by field, and the highest wins.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct LayoutRank {
+    /// Whether a column has a name that the command uses.
+    has_used_name: bool,
+    has_usable_columns: bool,
+    is_rectangular: bool,
 }
 
 impl Layout {
@@ -171,17 +181,16 @@ impl Layout {
         self.rows.iter().find(|row| row.fields.len() != self.width)
     }
 
-    /// Returns the sort key (has a name that the command uses, has usable columns, is rectangular).
-    fn rank(&self) -> (bool, bool, bool) {
+    fn rank(&self) -> LayoutRank {
         let is_rectangular = self.ragged_row().is_none();
         // Rank several ragged columns above a single column, so that a ragged table is reported as
         // an error.
         let has_columns = self.width > 1;
-        (
-            self.has_used_name,
-            has_columns || self.has_used_name && is_rectangular,
+        LayoutRank {
+            has_used_name: self.has_used_name,
+            has_usable_columns: has_columns || self.has_used_name && is_rectangular,
             is_rectangular,
-        )
+        }
     }
 
     fn first_line(&self) -> u64 {
