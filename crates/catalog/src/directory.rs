@@ -35,8 +35,8 @@ use serde::{Deserialize, Serialize};
 pub(crate) use keys::{member_key, token_key};
 pub use snapshot::InvalidSnapshot;
 
-use keys::{hash_and_size, hash_of};
-use sessions::Session;
+use keys::{HashAndSize, hash_and_size, hash_of};
+use sessions::{Session, SessionUse};
 
 /// The highest command version that this release supports; see
 /// [`CatalogCommand::SetCommandVersion`].
@@ -60,10 +60,10 @@ pub struct Directory {
     revision: Revision,
     items: BTreeMap<Key, Item>,
     sessions: BTreeMap<u64, Session>,
-    /// `(log index of last use, session number)` for each entry in `sessions`, for LRU eviction.
-    sessions_by_use: BTreeSet<(u64, u64)>,
-    /// The same pairs as in `sessions_by_use`, grouped by the client that owns the session.
-    sessions_by_owner: BTreeMap<Peer, BTreeSet<(u64, u64)>>,
+    /// The last use of each entry in `sessions`, for LRU eviction.
+    sessions_by_use: BTreeSet<SessionUse>,
+    /// The same entries as in `sessions_by_use`, grouped by the client that owns the session.
+    sessions_by_owner: BTreeMap<Peer, BTreeSet<SessionUse>>,
     /// The number of items of each kind; derived from `items`.
     count_by_kind: BTreeMap<KeyKind, usize>,
     /// Encoded bytes of all items; derived from `items`.
@@ -90,6 +90,14 @@ impl Default for Directory {
             changes: VecDeque::new(),
         }
     }
+}
+
+/// An item that expires unless its lease is renewed.
+#[derive(Clone, Copy, Debug)]
+pub struct LeasedItem<'a> {
+    pub key: &'a Key,
+    pub renewals: u64,
+    pub lease: Span,
 }
 
 impl Directory {
@@ -133,9 +141,14 @@ impl Directory {
     }
 
     /// Returns the key, renewal count and lease duration of each leased item.
-    pub fn leases(&self) -> impl Iterator<Item = (&Key, u64, Span)> {
-        let leased = |(key, item): (_, &Item)| item.lease.map(|lease| (key, item.renewals, lease));
-        self.items.iter().filter_map(leased)
+    pub fn leases(&self) -> impl Iterator<Item = LeasedItem<'_>> {
+        self.items.iter().filter_map(|(key, item)| {
+            Some(LeasedItem {
+                key,
+                renewals: item.renewals,
+                lease: item.lease?,
+            })
+        })
     }
 
     fn run_command(&mut self, requester: &Peer, command: &CatalogCommand) -> CommandReply {
@@ -413,13 +426,12 @@ impl Directory {
 
     /// Checks that storing `item` under `key` keeps the directory within its count and size limits.
     fn check_capacity(&self, key: &Key, item: &Item) -> Result<(), Refusal> {
-        // The second value of `hash_and_size` is the item's encoded size in bytes.
         let old_bytes = self
             .items
             .get(key)
-            .map(|old_item| hash_and_size(key, old_item).1);
+            .map(|old_item| hash_and_size(key, old_item).bytes);
         let count = self.count_by_kind.get(&key.kind).copied().unwrap_or(0);
-        let total_bytes = self.item_bytes - old_bytes.unwrap_or(0) + hash_and_size(key, item).1;
+        let total_bytes = self.item_bytes - old_bytes.unwrap_or(0) + hash_and_size(key, item).bytes;
         let is_full =
             old_bytes.is_none() && count >= ITEMS_PER_KIND_MAX || total_bytes > DIRECTORY_BYTES_MAX;
         (!is_full).then_some(()).ok_or(Refusal::Full)
@@ -453,13 +465,13 @@ impl Directory {
     fn replace_raw(&mut self, key: &Key, item: Option<Item>) {
         let count = self.count_by_kind.entry(key.kind).or_insert(0);
         if let Some(old) = self.items.remove(key) {
-            let (hash, bytes) = hash_and_size(key, &old);
+            let HashAndSize { hash, bytes } = hash_and_size(key, &old);
             self.hash_sum = self.hash_sum.wrapping_sub(hash);
             self.item_bytes -= bytes;
             *count -= 1;
         }
         if let Some(item) = item {
-            let (hash, bytes) = hash_and_size(key, &item);
+            let HashAndSize { hash, bytes } = hash_and_size(key, &item);
             self.hash_sum = self.hash_sum.wrapping_add(hash);
             self.item_bytes += bytes;
             *count += 1;

@@ -20,15 +20,21 @@ use crate::directory::{Directory, token_key};
 pub(crate) struct RegistrationLeases {
     deadlines: BTreeSet<(Time, Key)>,
     /// The deadline and the last seen renewal count of each leased item.
-    by_key: BTreeMap<Key, (Time, u64)>,
+    by_key: BTreeMap<Key, LeaseTimer>,
+}
+
+#[derive(Debug)]
+struct LeaseTimer {
+    deadline: Time,
+    renewals: u64,
 }
 
 impl RegistrationLeases {
     /// Restarts all timers when this replica becomes leader.
     pub(crate) fn restart_all(&mut self, now: Time, directory: &Directory) {
         self.clear();
-        for (key, renewals, lease) in directory.leases() {
-            self.set(key, now + lease, renewals);
+        for item in directory.leases() {
+            self.set(item.key, now + item.lease, item.renewals);
         }
     }
 
@@ -71,7 +77,7 @@ impl RegistrationLeases {
                 if self
                     .by_key
                     .get(&key)
-                    .is_some_and(|(_, known_renewals)| *known_renewals == renewals) => {}
+                    .is_some_and(|timer| timer.renewals == renewals) => {}
             Some((renewals, lease)) => self.set(&key, now + lease, renewals),
             None => self.remove(&key),
         }
@@ -85,7 +91,7 @@ impl RegistrationLeases {
             && let Some((deadline, key)) = self.deadlines.first().cloned()
             && deadline <= now
         {
-            let renewals = self.by_key.get(&key).map_or(0, |(_, renewals)| *renewals);
+            let renewals = self.by_key.get(&key).map_or(0, |timer| timer.renewals);
             self.set(&key, now + EXPIRE_RETRY, renewals);
             commands.push(CatalogCommand::Expire { key, renewals });
         }
@@ -95,11 +101,12 @@ impl RegistrationLeases {
     fn set(&mut self, key: &Key, deadline: Time, renewals: u64) {
         self.remove(key);
         self.deadlines.insert((deadline, key.clone()));
-        self.by_key.insert(key.clone(), (deadline, renewals));
+        self.by_key
+            .insert(key.clone(), LeaseTimer { deadline, renewals });
     }
 
     fn remove(&mut self, key: &Key) {
-        if let Some((deadline, _)) = self.by_key.remove(key) {
+        if let Some(LeaseTimer { deadline, .. }) = self.by_key.remove(key) {
             self.deadlines.remove(&(deadline, key.clone()));
         }
     }

@@ -38,7 +38,7 @@ mod snapshot_chunks;
 mod tick;
 mod validate;
 
-pub use directory::{COMMAND_VERSION, Directory, InvalidSnapshot, Proposal};
+pub use directory::{COMMAND_VERSION, Directory, InvalidSnapshot, LeasedItem, Proposal};
 pub use log::InvalidJournal;
 pub use record::{CatalogRecord, LogUpdate};
 
@@ -53,7 +53,7 @@ use raft::{Config as RaftConfig, RawNode, StateRole};
 
 use crate::forwarding::Forwarding;
 use crate::leases::RegistrationLeases;
-use crate::log::Log;
+use crate::log::{EntryPosition, Log};
 use crate::membership::PendingChange;
 use crate::reads::PendingReads;
 use crate::ready::UnsyncedReady;
@@ -213,8 +213,7 @@ pub struct CatalogReplica {
     raft_node: RawNode<Log>,
     directory: Directory,
     membership: Membership,
-    /// The index and term of the last applied entry.
-    applied_index_and_term: (u64, u64),
+    last_applied: EntryPosition,
     /// Whether the journal is new and lacks its first record.
     is_journal_new: bool,
     /// The last record passed to the journal.
@@ -238,8 +237,8 @@ pub struct CatalogReplica {
     internal_commands: Vec<(Option<RequestId>, CatalogCommand)>,
     /// The membership change that this replica has proposed as leader.
     pending_change: Option<PendingChange>,
-    /// Recent `(log index, state hash)` pairs, to compare with the leader's hashes.
-    recent_hashes: VecDeque<(u64, u64)>,
+    /// Recent hashes of this replica's directory, to compare with the leader's hashes.
+    recent_hashes: VecDeque<DirectoryHash>,
     incoming_snapshot: Option<IncomingSnapshot>,
     /// The directory from a received snapshot, kept until the Raft library installs that snapshot.
     received_directory: Option<Directory>,
@@ -263,6 +262,13 @@ pub struct CatalogReplica {
     leading_term: u64,
     needs_tick: bool,
     is_halted: bool,
+}
+
+/// The directory's hash after the log entry at `index` was applied.
+#[derive(Clone, Copy, Debug)]
+struct DirectoryHash {
+    index: u64,
+    hash: u64,
 }
 
 impl CatalogReplica {
@@ -299,11 +305,11 @@ impl CatalogReplica {
             0 => Directory::default(),
             _ => Directory::from_snapshot(&snapshot.bytes).map_err(|_| InvalidJournal)?,
         };
-        let applied = (snapshot.index, snapshot.term);
+        let applied = EntryPosition::of_snapshot(snapshot);
         let membership = snapshot.membership.clone();
         let logger = slog::Logger::root(slog::Discard, slog::o!());
-        let raft_node =
-            RawNode::new(&raft_config(id, applied.0), log, &logger).map_err(|_| InvalidJournal)?;
+        let raft_node = RawNode::new(&raft_config(id, applied.index), log, &logger)
+            .map_err(|_| InvalidJournal)?;
         let mut catalog = Self {
             id,
             first_record,
@@ -315,7 +321,7 @@ impl CatalogReplica {
             notified_revision: directory.revision(),
             directory,
             membership,
-            applied_index_and_term: applied,
+            last_applied: applied,
             is_journal_new: is_new,
             lsn: config.last_lsn,
             durable_lsn: config.last_lsn,

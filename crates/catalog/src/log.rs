@@ -21,14 +21,30 @@ use crate::record::LogUpdate;
 pub(crate) struct Log {
     /// The latest snapshot; index 0 if there is none.
     snapshot: Snapshot,
-    /// The index (`.0`) and term (`.1`) of the last discarded entry. The index never exceeds the
-    /// snapshot's index.
-    discarded_index_and_term: (u64, u64),
-    /// The entries after `discarded_index_and_term`, without gaps.
+    /// The last discarded entry. Its index never exceeds the snapshot's index.
+    last_discarded: EntryPosition,
+    /// The entries after `last_discarded`, without gaps.
     entries: VecDeque<RaftEntry>,
     /// The total size of the data in `entries`.
     bytes: usize,
     hard_state: HardState,
+}
+
+/// Identifies an entry of the Raft log.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct EntryPosition {
+    pub index: u64,
+    pub term: u64,
+}
+
+impl EntryPosition {
+    /// Returns the position of the last entry that `snapshot` includes.
+    pub(crate) fn of_snapshot(snapshot: &Snapshot) -> Self {
+        Self {
+            index: snapshot.index,
+            term: snapshot.term,
+        }
+    }
 }
 
 impl Log {
@@ -49,7 +65,7 @@ impl Log {
                 .iter()
                 .zip(first.index..)
                 .all(|(entry, index)| entry.index == index);
-            if first.index <= self.discarded_index_and_term.0
+            if first.index <= self.last_discarded.index
                 || first.index > self.last_index() + 1
                 || !is_contiguous
             {
@@ -76,7 +92,10 @@ impl Log {
 
     pub(crate) fn install_snapshot(&mut self, snapshot: Snapshot) {
         self.hard_state.commit = self.hard_state.commit.max(snapshot.index);
-        self.discarded_index_and_term = (snapshot.index, snapshot.term);
+        self.last_discarded = EntryPosition {
+            index: snapshot.index,
+            term: snapshot.term,
+        };
         self.snapshot = snapshot;
         self.entries.clear();
         self.bytes = 0;
@@ -85,7 +104,7 @@ impl Log {
     /// Appends entries, replacing any existing entries at or after the first new index.
     pub(crate) fn append(&mut self, entries: impl IntoIterator<Item = RaftEntry>) {
         for entry in entries {
-            let offset = (entry.index - self.discarded_index_and_term.0 - 1) as usize;
+            let offset = (entry.index - self.last_discarded.index - 1) as usize;
             self.entries
                 .drain(offset..)
                 .for_each(|old| self.bytes -= old.data.len());
@@ -98,13 +117,16 @@ impl Log {
     /// the snapshot covers, for followers that are slightly behind.
     pub(crate) fn compact(&mut self, snapshot: Snapshot, keep_count: u64) {
         let discard_through = snapshot.index.saturating_sub(keep_count);
-        if discard_through > self.discarded_index_and_term.0 {
-            let discard_count = (discard_through - self.discarded_index_and_term.0) as usize;
+        if discard_through > self.last_discarded.index {
+            let discard_count = (discard_through - self.last_discarded.index) as usize;
             let term = self.entries[discard_count - 1].term;
             self.entries
                 .drain(..discard_count)
                 .for_each(|old| self.bytes -= old.data.len());
-            self.discarded_index_and_term = (discard_through, term);
+            self.last_discarded = EntryPosition {
+                index: discard_through,
+                term,
+            };
         }
         self.snapshot = snapshot;
     }
@@ -120,7 +142,7 @@ impl Log {
 
     /// Returns the entries after the snapshot.
     pub(crate) fn entries(&self) -> impl Iterator<Item = Entry> {
-        let skip_count = (self.snapshot.index - self.discarded_index_and_term.0) as usize;
+        let skip_count = (self.snapshot.index - self.last_discarded.index) as usize;
         self.entries
             .iter()
             .skip(skip_count)
@@ -129,7 +151,7 @@ impl Log {
     }
 
     pub(crate) fn last_index(&self) -> u64 {
-        self.discarded_index_and_term.0 + self.entries.len() as u64
+        self.last_discarded.index + self.entries.len() as u64
     }
 }
 
@@ -154,14 +176,14 @@ impl Storage for Log {
         max_size: impl Into<Option<u64>>,
         _: GetEntriesContext,
     ) -> Result<Vec<RaftEntry>> {
-        if low <= self.discarded_index_and_term.0 {
+        if low <= self.last_discarded.index {
             return Err(Error::Store(StorageError::Compacted));
         }
         if high > self.last_index() + 1 {
             return Err(Error::Store(StorageError::Unavailable));
         }
-        let range = (low - self.discarded_index_and_term.0 - 1) as usize
-            ..(high - self.discarded_index_and_term.0 - 1) as usize;
+        let range = (low - self.last_discarded.index - 1) as usize
+            ..(high - self.last_discarded.index - 1) as usize;
         let max_bytes = max_size.into().unwrap_or(u64::MAX);
         let (mut bytes, mut batch) = (0, Vec::new());
         for entry in self.entries.range(range) {
@@ -175,10 +197,10 @@ impl Storage for Log {
     }
 
     fn term(&self, index: u64) -> Result<u64> {
-        if index == self.discarded_index_and_term.0 {
-            return Ok(self.discarded_index_and_term.1);
+        if index == self.last_discarded.index {
+            return Ok(self.last_discarded.term);
         }
-        let Some(offset) = index.checked_sub(self.discarded_index_and_term.0 + 1) else {
+        let Some(offset) = index.checked_sub(self.last_discarded.index + 1) else {
             return Err(Error::Store(StorageError::Compacted));
         };
         let entry = self.entries.get(offset as usize);
@@ -188,7 +210,7 @@ impl Storage for Log {
     }
 
     fn first_index(&self) -> Result<u64> {
-        Ok(self.discarded_index_and_term.0 + 1)
+        Ok(self.last_discarded.index + 1)
     }
 
     fn last_index(&self) -> Result<u64> {

@@ -105,7 +105,7 @@ impl CatalogReplica {
 
     /// Answers the confirmed reads whose log index has been applied.
     pub(crate) fn answer_reads(&mut self, out: &mut Vec<ReplicaOutput>) {
-        let applied_index = self.applied_index_and_term.0;
+        let applied_index = self.last_applied.index;
         let (due, later) = std::mem::take(&mut self.reads.confirmed)
             .into_iter()
             .partition(|(index, _)| *index <= applied_index);

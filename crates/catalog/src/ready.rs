@@ -17,9 +17,10 @@ use raft::Ready;
 use raft::eraftpb::{Entry as RaftEntry, EntryType, Message as RaftMessage, MessageType};
 
 use crate::directory::{COMMAND_VERSION, Directory, Proposal};
+use crate::log::EntryPosition;
 use crate::record::{CatalogRecord, LogUpdate};
 use crate::requests::decode_proposal;
-use crate::{CatalogReplica, HaltReason, ReplicaOutput, convert};
+use crate::{CatalogReplica, DirectoryHash, HaltReason, ReplicaOutput, convert};
 
 /// A `Ready` batch that is not yet durable.
 #[derive(Debug)]
@@ -67,8 +68,7 @@ impl CatalogReplica {
                 .iter()
                 .any(|unsynced| unsynced.snapshot_index > 0)
             {
-                self.raft_node
-                    .advance_apply_to(self.applied_index_and_term.0);
+                self.raft_node.advance_apply_to(self.last_applied.index);
             }
         }
         self.record_commit(out);
@@ -170,7 +170,10 @@ impl CatalogReplica {
             .or_else(|| Directory::from_snapshot(&snapshot.bytes).ok());
         self.directory = directory.expect("a snapshot is verified before the library has it");
         self.membership = snapshot.membership.clone();
-        self.applied_index_and_term = (snapshot.index, snapshot.term);
+        self.last_applied = EntryPosition {
+            index: snapshot.index,
+            term: snapshot.term,
+        };
         self.recent_hashes.clear();
         self.last_contact = now;
         self.entries_superseded_by_snapshot(snapshot.index, out);
@@ -259,13 +262,13 @@ impl CatalogReplica {
         if self.is_halted {
             return;
         }
-        self.applied_index_and_term = (index, term);
+        self.last_applied = EntryPosition { index, term };
         // Every replica hashes its directory at the same log indexes. The leader publishes its hash
         // in a `CheckHash` command, which the others compare with their own hash.
         if index.is_multiple_of(CHECK_ENTRIES) {
             let hash = self.directory.hash();
             self.recent_hashes.truncate(RECENT_HASHES_MAX - 1);
-            self.recent_hashes.push_front((index, hash));
+            self.recent_hashes.push_front(DirectoryHash { index, hash });
             if self.is_leader() {
                 self.internal_commands
                     .push((None, CatalogCommand::CheckHash { index, hash }));
@@ -308,10 +311,11 @@ impl CatalogReplica {
         else {
             return None;
         };
-        let (_, local_hash) = *self
+        let local_hash = self
             .recent_hashes
             .iter()
-            .find(|(hashed_index, _)| *hashed_index == index)?;
+            .find(|recent| recent.index == index)?
+            .hash;
         let is_from_catalog = proposal.requester.role == Role::Catalog && proposal.id.is_none();
         (is_from_catalog && local_hash != leader_hash).then_some(HaltReason::Diverged {
             index,
@@ -323,7 +327,7 @@ impl CatalogReplica {
     /// Takes a snapshot and truncates the log if the log is too long or a new member needs a
     /// snapshot.
     fn compact_log(&mut self, out: &mut Vec<ReplicaOutput>) {
-        let (index, term) = self.applied_index_and_term;
+        let EntryPosition { index, term } = self.last_applied;
         let log = self.raft_node.store();
         let new_entries = index - log.snapshot().index;
         let is_long =

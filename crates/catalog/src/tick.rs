@@ -239,7 +239,7 @@ impl CatalogReplica {
             leader: (raft.leader_id != 0).then_some(NodeId(raft.leader_id)),
             term: raft.term,
             committed: raft.raft_log.committed,
-            applied: self.applied_index_and_term.0,
+            applied: self.last_applied.index,
             revision: self.directory.revision(),
             hash: self.directory.hash(),
             voters: self.membership.voters.clone(),

@@ -130,12 +130,11 @@ fn are_valid_entries(
     term: u64,
 ) -> bool {
     let bytes: usize = entries.iter().map(|entry| entry.data.len()).sum();
-    // The index and term of the preceding entry.
-    let mut last = (previous_index, previous_term);
+    let (mut last_index, mut last_term) = (previous_index, previous_term);
     let is_ordered = entries.iter().all(|entry| {
         let follows_previous =
-            entry.index == last.0 + 1 && entry.term >= last.1.max(1) && entry.term <= term;
-        last = (entry.index, entry.term);
+            entry.index == last_index + 1 && entry.term >= last_term.max(1) && entry.term <= term;
+        (last_index, last_term) = (entry.index, entry.term);
         follows_previous
     });
     is_ordered && entries.len() <= BATCH_MAX && bytes <= FRAME_BYTES_MAX.max(2 * APPEND_BYTES_MAX)

@@ -5,6 +5,7 @@ use muster_proto::machine::Deadline;
 use muster_proto::reason::NoteKind;
 use muster_proto::usage::{Budget, Usage, hour_of};
 use muster_proto::{LinkId, Span, Time};
+use muster_sched::UnchargedRun;
 
 use crate::attempts::releases::return_unstarted;
 use crate::links::projects::charged_project;
@@ -150,7 +151,7 @@ impl Foreman {
                 spending.used += usage.core_time;
             }
         }
-        for (key, cost, time) in ledger.meter.running(now) {
+        for UnchargedRun { key, cost, time } in ledger.meter.running(now) {
             if budget.covers(charged_project(self.spool(), key.master), &cost.person) {
                 spending.used += Usage::of(time, cost.cores_milli, 0).core_time;
                 spending.running_cores_milli += u64::from(cost.cores_milli);

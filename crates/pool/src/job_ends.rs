@@ -20,9 +20,15 @@ pub(crate) struct JobEnds {
     inquiries: BTreeMap<u64, Inquiry>,
     /// The cause and the time at which it was found, by job number.
     causes: BTreeMap<u64, (JobEndCause, WallMs)>,
-    /// `(job number, workers' lifetime in milliseconds)` of the last busy job that ended without a
-    /// known cause.
-    last_unexplained: Option<(u64, u64)>,
+    /// The last busy job that ended without a known cause.
+    last_unexplained: Option<UnexplainedEnd>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct UnexplainedEnd {
+    job: u64,
+    /// The lifetime of the job's workers.
+    lifetime_ms: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -173,13 +179,15 @@ impl Pool {
         number: u64,
         lifetime_ms: u64,
     ) {
-        let Some((previous_job, previous_lifetime_ms)) =
-            self.ends.last_unexplained.replace((number, lifetime_ms))
-        else {
+        let end = UnexplainedEnd {
+            job: number,
+            lifetime_ms,
+        };
+        let Some(previous) = self.ends.last_unexplained.replace(end) else {
             return;
         };
         if lifetime_ms >= LIFETIME_MIN_MS
-            && lifetime_ms.abs_diff(previous_lifetime_ms)
+            && lifetime_ms.abs_diff(previous.lifetime_ms)
                 <= LIFETIME_TOLERANCE_MS + lifetime_ms / 50
         {
             let finding = (JobEndCause::TimeLimit, now);
@@ -188,7 +196,7 @@ impl Pool {
             // If the pool can request a longer job, report only this job, so that the task gets
             // another try. If it cannot, report the previous job too, so that the task fails now.
             if !definition.may_ask_for_time() {
-                self.ends.causes.entry(previous_job).or_insert(finding);
+                self.ends.causes.entry(previous.job).or_insert(finding);
             }
             self.store_end_cause(number, JobEndCause::TimeLimit);
         }

@@ -123,11 +123,8 @@ impl ActivityTable {
                 }
                 Some((Activity::Sites(_), _)) | None => None,
             });
-        let (workers, bytes) = copy_sizes.fold((0, 0_u64), |workers_and_bytes, bytes| {
-            (
-                workers_and_bytes.0 + 1,
-                workers_and_bytes.1.saturating_add(bytes),
-            )
+        let (workers, bytes) = copy_sizes.fold((0, 0_u64), |(workers, sum), bytes| {
+            (workers + 1, sum.saturating_add(bytes))
         });
         (bytes >= COPIES_NOTED_BYTES_MIN).then_some(NoteKind::SlotCopies { workers, bytes })
     }

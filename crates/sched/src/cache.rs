@@ -61,9 +61,8 @@ pub struct Cache {
     /// The stored files that are neither pinned nor retained, as `(last_used, digest)`. The least
     /// recently used file comes first.
     idle: BTreeSet<(u64, Digest)>,
-    /// For each retained file: `(number of masters that retain it, size in bytes)`. An entry is
-    /// kept even while the file is missing.
-    retentions: BTreeMap<Digest, (u32, u64)>,
+    /// The retained files. An entry is kept even while the file is missing.
+    retentions: BTreeMap<Digest, RetentionCount>,
     retained_bytes: u64,
     /// Files that tasks have requested, and that have not arrived.
     missing_inputs: BTreeSet<Digest>,
@@ -75,6 +74,13 @@ pub struct Cache {
     clock: u64,
     /// Counters of requests, hits, fetches and evictions. `status` fills in the other fields.
     counts: CacheStatus,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct RetentionCount {
+    /// The number of masters that retain the file.
+    count: u32,
+    bytes: u64,
 }
 
 /// The size of the stored files.
@@ -463,10 +469,14 @@ impl Cache {
     /// Keeps a file until [`Cache::end_retention`], whether or not a task needs it. Retaining a
     /// file does not add to `bytes_needed`.
     pub fn begin_retention(&mut self, file: FileRef) {
-        let (count, _) = self.retentions.entry(file.digest).or_insert_with(|| {
-            self.retained_bytes += file.bytes;
-            (0, file.bytes)
-        });
+        let RetentionCount { count, .. } =
+            self.retentions.entry(file.digest).or_insert_with(|| {
+                self.retained_bytes += file.bytes;
+                RetentionCount {
+                    count: 0,
+                    bytes: file.bytes,
+                }
+            });
         *count += 1;
         let last_used = self.entry(file).last_used;
         self.idle.remove(&(last_used, file.digest));
@@ -474,7 +484,7 @@ impl Cache {
 
     /// Undoes one call of [`Cache::begin_retention`].
     pub fn end_retention(&mut self, digest: Digest) {
-        let Some((count, bytes)) = self.retentions.get_mut(&digest) else {
+        let Some(RetentionCount { count, bytes }) = self.retentions.get_mut(&digest) else {
             return;
         };
         *count -= 1;

@@ -103,6 +103,14 @@ pub struct ExpiredChild {
     pub is_removed: bool,
 }
 
+/// A child with an open link.
+#[derive(Clone, Copy, Debug)]
+pub struct ConnectedChild<'a> {
+    pub id: ChildId,
+    pub link: LinkId,
+    pub peer: &'a Peer,
+}
+
 impl ChildRegistry {
     /// Adds a child's link, and registers the child if it is new. No task is placed on the child
     /// until its inventory arrives.
@@ -545,11 +553,15 @@ impl ChildRegistry {
     }
 
     /// Every connected child with its link, in order.
-    pub fn connected(&self) -> impl Iterator<Item = (ChildId, LinkId, &Peer)> {
+    pub fn connected(&self) -> impl Iterator<Item = ConnectedChild<'_>> {
         self.children
             .iter()
             .filter_map(|(child, entry)| match entry.link {
-                LinkState::Connected { link, .. } => Some((child, link, &entry.peer)),
+                LinkState::Connected { link, .. } => Some(ConnectedChild {
+                    id: child,
+                    link,
+                    peer: &entry.peer,
+                }),
                 LinkState::Disconnected { .. } => None,
             })
     }
@@ -565,8 +577,8 @@ impl ChildRegistry {
     pub fn foreman_links(&self) -> BTreeSet<LinkId> {
         let foremen = self
             .connected()
-            .filter(|(_, _, peer)| peer.role == Role::Foreman);
-        foremen.map(|(_, link, _)| link).collect()
+            .filter(|child| child.peer.role == Role::Foreman);
+        foremen.map(|child| child.link).collect()
     }
 
     /// Whether a connected child has not sent its inventory.

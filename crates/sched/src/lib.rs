@@ -80,14 +80,14 @@ pub use assignment::Assignment;
 pub use attempt_counts::AttemptCounts;
 pub use broadcast_tree::BroadcastTrees;
 pub use cache::{Cache, FetchCompletion, InputState, input_bytes};
-pub use child_registry::{ChildRegistry, ExpiredChild};
+pub use child_registry::{ChildRegistry, ConnectedChild, ExpiredChild};
 pub use debounce::Debounce;
 pub use inventory::{AwaitedInventories, send_inventory, send_results};
 pub use job_ends::{Departure, JobEnds};
 pub use journal_position::JournalPosition;
 pub use ledger::Ledger;
 pub use linger::{LINGER_DEADLINE, Linger};
-pub use meter::Meter;
+pub use meter::{Meter, UnchargedRun};
 pub use outbox::{Gates, Outbox, send_after, send_now};
 pub use pool_rooms::PoolCapacities;
 pub use pool_table::PoolTable;
@@ -97,7 +97,8 @@ pub use run_clock::RunClock;
 pub use scheduler::{
     Candidate, ChildId, ChildKind, ClassId, ClassSpec, Counts, FreeShapes, HostRun, HostVerdict,
     LimitGroup, MoveScope, Placement, PlacementPolicy, PlacementProgress, Quarantine, QueueWalk,
-    QueuedTasks, ReserveHint, Scheduler, Stragglers, TaskInputs, WaitReason,
+    QueuedTasks, ReserveHint, ReserveSlots, Scheduler, SharePercentages, Stragglers,
+    SubmitterTasks, TaskInputs, WaitReason,
 };
 pub use seq_map::{Numbered, SeqMap};
 pub use site_grace::SiteGrace;

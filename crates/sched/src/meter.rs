@@ -51,6 +51,14 @@ enum RunState {
     Ended,
 }
 
+/// A running attempt, with the run time that has not been charged yet.
+#[derive(Clone, Copy, Debug)]
+pub struct UnchargedRun<'a> {
+    pub key: TaskKey,
+    pub cost: &'a RunCost,
+    pub time: Span,
+}
+
 impl Meter {
     /// Creates a meter for links that time out after `link_timeout`.
     pub fn new(link_timeout: Span) -> Meter {
@@ -182,18 +190,16 @@ impl Meter {
     }
 
     /// Returns the running attempts, each with its cost and its uncharged run time.
-    pub fn running(&self, now: Time) -> impl Iterator<Item = (TaskKey, &RunCost, Span)> {
+    pub fn running(&self, now: Time) -> impl Iterator<Item = UnchargedRun<'_>> {
         let running = self
             .workers
             .values()
             .flatten()
             .filter(|(_, metered)| metered.state == RunState::Running);
-        running.map(move |(key, metered)| {
-            (
-                *key,
-                &metered.cost,
-                metered.run_time + now.since(metered.reported_at) - metered.charged_time,
-            )
+        running.map(move |(key, metered)| UnchargedRun {
+            key: *key,
+            cost: &metered.cost,
+            time: metered.run_time + now.since(metered.reported_at) - metered.charged_time,
         })
     }
 

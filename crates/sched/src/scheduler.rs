@@ -87,13 +87,14 @@ mod too_large;
 
 pub use child::{ChildId, ChildKind};
 pub use class::{ClassId, ClassSpec, LimitGroup};
-pub use explain::{QueuedTasks, WaitReason};
+pub use explain::{QueuedTasks, SubmitterTasks, WaitReason};
 pub use free_shapes::FreeShapes;
 pub use host_faults::{HostRun, HostVerdict, MoveScope};
 pub use own_policy::{Candidate, PlacementPolicy};
 pub use placement::{Placement, PlacementProgress, TaskInputs};
 pub use quarantine::Quarantine;
-pub use reserves::{QueueWalk, ReserveHint};
+pub use reserves::{QueueWalk, ReserveHint, ReserveSlots};
+pub use shares::SharePercentages;
 pub use stragglers::Stragglers;
 
 use std::cmp::Reverse;
@@ -461,9 +462,9 @@ impl Scheduler {
         self.classes.projects.set_weight(master, weight);
     }
 
-    /// Returns `(master, actual share, fair share)` for each master, in percent of the total usage.
+    /// Returns the actual and the fair share of each master, in percent of the total usage.
     /// Returns nothing if there is only one master.
-    pub fn shares(&self) -> Vec<(MasterId, u64, u64)> {
+    pub fn shares(&self) -> Vec<SharePercentages<MasterId>> {
         self.classes
             .projects
             .share_percentages(&self.total_resources)

@@ -37,12 +37,14 @@ impl<K: Ord + Copy, V> SmallMap<K, V> {
     }
 
     pub fn get(&self, key: K) -> Option<&V> {
-        self.find(key).ok().map(|index| &self.entries[index].1)
+        let (_, value) = &self.entries[self.find(key).ok()?];
+        Some(value)
     }
 
     pub fn get_mut(&mut self, key: K) -> Option<&mut V> {
         let index = self.find(key).ok()?;
-        Some(&mut self.entries[index].1)
+        let (_, value) = &mut self.entries[index];
+        Some(value)
     }
 
     pub fn contains_key(&self, key: K) -> bool {
@@ -52,7 +54,10 @@ impl<K: Ord + Copy, V> SmallMap<K, V> {
     /// Sets the value of a key; returns the previous one.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         match self.find(key) {
-            Ok(index) => Some(std::mem::replace(&mut self.entries[index].1, value)),
+            Ok(index) => {
+                let (_, stored) = &mut self.entries[index];
+                Some(std::mem::replace(stored, value))
+            }
             Err(index) => {
                 self.entries.insert(index, (key, value));
                 None
@@ -66,13 +71,15 @@ impl<K: Ord + Copy, V> SmallMap<K, V> {
             self.entries.insert(index, (key, make()));
             index
         });
-        &mut self.entries[index].1
+        let (_, value) = &mut self.entries[index];
+        value
     }
 
     /// Removes a key; returns its value.
     pub fn remove(&mut self, key: K) -> Option<V> {
         let index = self.find(key).ok()?;
-        Some(self.entries.remove(index).1)
+        let (_, value) = self.entries.remove(index);
+        Some(value)
     }
 
     /// Removes the keys for which `keep` is false.

@@ -6,7 +6,7 @@ use muster_proto::reason::{HostFailure, NoteKind, OmittedItems};
 use muster_proto::wire::LinkStatus;
 use muster_proto::{MasterId, Peer, Role, Time};
 
-use crate::{ChildRegistry, Scheduler};
+use crate::{ChildRegistry, ConnectedChild, Scheduler};
 
 impl ChildRegistry {
     /// Describes the links to connected workers and foremen whose role passes `is_listed`.
@@ -17,11 +17,11 @@ impl ChildRegistry {
     ) -> impl Iterator<Item = LinkStatus> {
         let listed = self
             .connected()
-            .filter(move |(.., peer)| is_listed(peer.role));
-        listed.map(|(child, _, peer)| LinkStatus {
+            .filter(move |child| is_listed(child.peer.role));
+        listed.map(|ConnectedChild { id, peer, .. }| LinkStatus {
             is_below: true,
-            slots: sched.slot_count(child),
-            leased: sched.lease_count(child),
+            slots: sched.slot_count(id),
+            leased: sched.lease_count(id),
             ..parent_link_status(peer)
         })
     }

@@ -72,8 +72,9 @@ impl RunStatistics {
         }
         for (template, outcome, ran) in run.ran() {
             let seconds = ran.measured.wall.as_secs_f64();
-            let sum = sums.entry(&template.category).or_default();
-            (sum.0, sum.1) = (sum.0 + seconds, sum.1 + seconds * seconds);
+            let (sum, squares) = sums.entry(&template.category).or_default();
+            *sum += seconds;
+            *squares += seconds * seconds;
             let category = statistics.categories.entry(template.category.clone());
             let category = category.or_default();
             category.runs += 1;

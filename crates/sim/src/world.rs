@@ -686,6 +686,13 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     }
 }
 
+/// How many inputs a state machine has handled, and how long they took, if measured.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct StateMachineCost {
+    pub inputs: u64,
+    pub nanoseconds: u64,
+}
+
 /// Accessors.
 impl<B: RoleStateMachine, O: Observer> World<B, O> {
     /// Returns every actor, in order of addition.
@@ -717,13 +724,12 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         process.map(|process| &mut process.state_machine)
     }
 
-    /// Returns how many inputs an actor's state machine has handled, and how many nanoseconds they
-    /// took, if measured.
-    pub fn state_machine_cost(&self, actor: ActorId) -> (u64, u64) {
-        (
-            self.actors[actor.0].input_count,
-            self.actors[actor.0].state_machine_ns,
-        )
+    /// Returns the work that an actor's state machine has done.
+    pub fn state_machine_cost(&self, actor: ActorId) -> StateMachineCost {
+        StateMachineCost {
+            inputs: self.actors[actor.0].input_count,
+            nanoseconds: self.actors[actor.0].state_machine_ns,
+        }
     }
 
     /// Gives a stopped actor a new configuration and speed, as if it had moved to other hardware.

@@ -91,7 +91,7 @@ impl Worker {
         let running = self
             .slots
             .running()
-            .map(|(key, started_at, used)| (key, Some(started_at), used));
+            .map(|run| (run.key, Some(run.started_at), run.resources));
         // A `Parked` attempt is waiting to fetch its inputs, and is reported as staging too.
         let staging = self.attempts.iter().filter(|(_, attempt)| {
             matches!(
@@ -120,7 +120,7 @@ impl Worker {
         let running_costs = self
             .slots
             .running()
-            .filter_map(|(key, ..)| Some((key, RunCost::of(&self.attempts.get(&key)?.template))));
+            .filter_map(|run| Some((run.key, RunCost::of(&self.attempts.get(&run.key)?.template))));
         let result_costs = activity
             .result_costs
             .iter()

@@ -136,16 +136,16 @@ impl Worker {
             .admission
             .first()
             .filter(|_| !self.slots.is_empty() && self.link().is_some());
-        // `parked_until` is `(task, deadline)` for the first parked attempt. The timer restarts
-        // when a different attempt becomes the first. When it expires, all parked attempts go back.
+        // The timer restarts when a different attempt becomes the first parked attempt. When the
+        // timer expires, all parked attempts go back.
         self.parked_until = first_parked.map(|first_parked| {
             self.parked_until
-                .filter(|parked| parked.0 == first_parked.key)
+                .filter(|(key, _)| *key == first_parked.key)
                 .unwrap_or((first_parked.key, now + PARKED_MAX))
         });
         if self
             .parked_until
-            .take_if(|parked| parked.1 <= now)
+            .take_if(|(_, deadline)| *deadline <= now)
             .is_some()
         {
             while let Some(first_parked) = self.admission.first()

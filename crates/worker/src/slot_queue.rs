@@ -68,6 +68,14 @@ pub(crate) struct OpenSlot {
     pub resources: Resources,
 }
 
+/// A run that occupies a slot.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SlotOccupant {
+    pub key: TaskKey,
+    pub started_at: Time,
+    pub resources: Resources,
+}
+
 impl SlotQueues {
     pub fn new(total: Resources) -> Self {
         Self {
@@ -90,10 +98,14 @@ impl SlotQueues {
             .count()
     }
 
-    /// Returns the task, start time and resources of each run that occupies a slot.
-    pub fn running(&self) -> impl Iterator<Item = (TaskKey, Time, Resources)> {
+    /// Returns each run that occupies a slot.
+    pub fn running(&self) -> impl Iterator<Item = SlotOccupant> {
         self.runs.values().filter_map(|run| match run.state {
-            RunState::Running { since, .. } => Some((run.task?, since, run.resources)),
+            RunState::Running { since, .. } => Some(SlotOccupant {
+                key: run.task?,
+                started_at: since,
+                resources: run.resources,
+            }),
             RunState::Queued { .. } | RunState::Recalled { .. } => None,
         })
     }

@@ -72,10 +72,20 @@ pub(crate) fn token_key(hash: &[u8; 32]) -> Key {
     }
 }
 
+/// What an item adds to the directory's hash and size.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct HashAndSize {
+    pub hash: u64,
+    pub bytes: u64,
+}
+
 /// Returns the hash of an item with its key, and its encoded size.
-pub(super) fn hash_and_size(key: &Key, item: &Item) -> (u64, u64) {
+pub(super) fn hash_and_size(key: &Key, item: &Item) -> HashAndSize {
     let bytes = encode(&(key, item));
-    (short_hash(&bytes), bytes.len() as u64)
+    HashAndSize {
+        hash: short_hash(&bytes),
+        bytes: bytes.len() as u64,
+    }
 }
 
 pub(super) fn hash_of(value: &impl Serialize) -> u64 {

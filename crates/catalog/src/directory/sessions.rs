@@ -26,6 +26,13 @@ pub(super) struct Session {
     pub(super) reply: CommandReply,
 }
 
+/// A session's last use. The least recently used session sorts first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct SessionUse {
+    pub log_index: u64,
+    pub number: u64,
+}
+
 impl Directory {
     pub(super) fn open_session(&mut self, log_index: u64, requester: &Peer) -> CommandReply {
         let client_sessions = self.sessions_by_owner.get(requester);
@@ -39,7 +46,7 @@ impl Directory {
             }
             Some(_) | None => None,
         };
-        if let Some((_, oldest)) = oldest.copied() {
+        if let Some(oldest) = oldest.map(|last_use| last_use.number) {
             self.remove_session(oldest);
         }
         let reply = CommandReply::SessionOpened { session: log_index };
@@ -86,12 +93,16 @@ impl Directory {
 
     pub(super) fn insert_session(&mut self, number: u64, session: Session) {
         self.hash_sum = self.hash_sum.wrapping_add(hash_of(&(number, &session)));
-        self.sessions_by_use.insert((session.last_used, number));
+        let last_use = SessionUse {
+            log_index: session.last_used,
+            number,
+        };
+        self.sessions_by_use.insert(last_use);
         let client_sessions = self
             .sessions_by_owner
             .entry(session.owner.clone())
             .or_default();
-        client_sessions.insert((session.last_used, number));
+        client_sessions.insert(last_use);
         self.sessions.insert(number, session);
     }
 
@@ -99,9 +110,13 @@ impl Directory {
         let Some(session) = self.sessions.remove(&number) else {
             return;
         };
-        self.sessions_by_use.remove(&(session.last_used, number));
+        let last_use = SessionUse {
+            log_index: session.last_used,
+            number,
+        };
+        self.sessions_by_use.remove(&last_use);
         if let Some(client_sessions) = self.sessions_by_owner.get_mut(&session.owner) {
-            client_sessions.remove(&(session.last_used, number));
+            client_sessions.remove(&last_use);
             if client_sessions.is_empty() {
                 self.sessions_by_owner.remove(&session.owner);
             }

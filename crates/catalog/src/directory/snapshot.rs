@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Directory;
 use super::keys::{encode, hash_and_size, hash_of};
-use super::sessions::Session;
+use super::sessions::{Session, SessionUse};
 
 /// An error from decoding a directory snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -88,9 +88,9 @@ impl Directory {
         let mut sum = 0_u64;
         let (mut bytes, mut counts) = (0, BTreeMap::new());
         for (key, item) in &self.items {
-            let (hash, length) = hash_and_size(key, item);
-            sum = sum.wrapping_add(hash);
-            bytes += length;
+            let encoded = hash_and_size(key, item);
+            sum = sum.wrapping_add(encoded.hash);
+            bytes += encoded.bytes;
             *counts.entry(key.kind).or_insert(0_usize) += 1;
             assert!(
                 item.created <= item.changed,
@@ -101,10 +101,13 @@ impl Directory {
                 "{key:?} changed after the current revision"
             );
         }
-        let sessions_by_use: BTreeSet<(u64, u64)> = self
+        let sessions_by_use: BTreeSet<SessionUse> = self
             .sessions
             .iter()
-            .map(|(number, s)| (s.last_used, *number))
+            .map(|(number, session)| SessionUse {
+                log_index: session.last_used,
+                number: *number,
+            })
             .collect();
         let owner_entries = self.sessions_by_owner.values().flatten().copied();
         assert_eq!(

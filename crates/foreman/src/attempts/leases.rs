@@ -53,7 +53,7 @@ pub(crate) struct SiteLeases {
     pub counts: AttemptCounts,
     /// Lost or interrupted attempts that the master may not know about. Their ends were reported,
     /// but a link can be dead for several seconds before the foreman notices.
-    pub unconfirmed_ends: Vec<(TaskKey, Lease, EarlyEnd)>,
+    pub unconfirmed_ends: Vec<UnconfirmedEnd>,
     /// Whether to look for stranded leases, which no child can run. Set when a lease becomes ready
     /// or may have lost its last suitable child.
     pub may_have_stranded: bool,
@@ -62,6 +62,14 @@ pub(crate) struct SiteLeases {
     pub may_have_replaced_project: bool,
     /// Whether work is left over, so that the foreman needs another tick immediately.
     pub needs_tick: bool,
+}
+
+/// An attempt that ended early, and whose end the master has not confirmed.
+#[derive(Debug)]
+pub(crate) struct UnconfirmedEnd {
+    pub key: TaskKey,
+    pub lease: Lease,
+    pub end: EarlyEnd,
 }
 
 /// The leases by task. A hash map is used for speed, because each task causes several scattered
@@ -472,8 +480,11 @@ impl SiteLeases {
         // Remember a started attempt in case the report never reaches the master. The exception is
         // an attempt that was merely returned to a connected parent.
         if has_started && (loss != Loss::Returned || links.parents.link_to(key.master).is_none()) {
-            self.unconfirmed_ends
-                .push((key, lease, EarlyEnd::Lost(loss)));
+            self.unconfirmed_ends.push(UnconfirmedEnd {
+                key,
+                lease,
+                end: EarlyEnd::Lost(loss),
+            });
         }
     }
 

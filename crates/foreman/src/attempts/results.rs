@@ -25,7 +25,7 @@ use muster_sched::{ArrivingResult, Cache, ChildId, Outbox, Scheduler};
 
 use crate::attempts::arrivals::SPOOL_BATCH;
 use crate::attempts::host_faults::AttemptWithResult;
-use crate::attempts::leases::{EarlyEnd, Lease, LeaseStage, SiteLeases};
+use crate::attempts::leases::{EarlyEnd, Lease, LeaseStage, SiteLeases, UnconfirmedEnd};
 use crate::attempts::leases_ahead::PredecessorResult;
 use crate::attempts::{arrivals, host_faults, leases_ahead, losses, placement, stragglers};
 use crate::durable::event::SpooledResult;
@@ -408,9 +408,11 @@ impl Foreman {
                 if run_result.interruption.is_some()
                     && let Some(lease) = lease
                 {
-                    self.leases
-                        .unconfirmed_ends
-                        .push((attempt.key, lease, EarlyEnd::Interrupted));
+                    self.leases.unconfirmed_ends.push(UnconfirmedEnd {
+                        key: attempt.key,
+                        lease,
+                        end: EarlyEnd::Interrupted,
+                    });
                 }
                 let end = AttemptEnd::Ran(Arc::clone(run_result));
                 self.links.report(attempt.key, attempt.attempt_no, end);

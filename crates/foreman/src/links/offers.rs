@@ -58,6 +58,14 @@ struct ChildOffer {
     is_withheld: bool,
 }
 
+/// A child's offer before the site's core limit is applied.
+#[derive(Debug)]
+pub(crate) struct UntrimmedOffer {
+    pub child: ChildId,
+    pub link: LinkId,
+    pub offer: Offer,
+}
+
 impl ChildOffers {
     /// Replaces what a child offers.
     pub fn set_offer(&mut self, child: ChildId, offered: Offer) {
@@ -116,10 +124,14 @@ impl ChildOffers {
     }
 
     /// Returns each child's untrimmed offer.
-    pub fn untrimmed_offers(&self) -> Vec<(ChildId, LinkId, Offer)> {
+    pub fn untrimmed_offers(&self) -> Vec<UntrimmedOffer> {
         let offers = self.untrimmed.iter();
         offers
-            .map(|(child, (link, offer))| (*child, *link, offer.clone()))
+            .map(|(child, (link, offer))| UntrimmedOffer {
+                child: *child,
+                link: *link,
+                offer: offer.clone(),
+            })
             .collect()
     }
 

@@ -18,7 +18,7 @@ use muster_sched::{Cache, ChildId, ChildRegistry, PoolTracker, Scheduler};
 use crate::Spool;
 use crate::attempts::leases::{Lease, LeaseStage, SiteLeases};
 use crate::attempts::long_runs;
-use crate::links::offers::ChildOffers;
+use crate::links::offers::{ChildOffers, UntrimmedOffer};
 use crate::links::projects;
 use crate::links::site_links::SiteLinks;
 
@@ -239,10 +239,10 @@ pub(crate) fn vacate_forbidden(
 /// Returns status notes with each master's share of the site, if there are several masters.
 pub(crate) fn share_notes(sched: &Scheduler, spool: &Spool) -> impl Iterator<Item = NoteKind> {
     let shares = sched.shares().into_iter();
-    shares.map(|(master, used_percent, due_percent)| NoteKind::Share {
-        project: projects::project_of(spool, master).map(str::to_owned),
-        used_percent,
-        due_percent,
+    shares.map(|share| NoteKind::Share {
+        project: projects::project_of(spool, share.holder).map(str::to_owned),
+        used_percent: share.used_percent,
+        due_percent: share.due_percent,
     })
 }
 
@@ -272,7 +272,12 @@ pub(crate) fn limit_offers(
     policy: &SitePolicy,
 ) {
     let mut millicores_left = policy.rules.cores_milli_max.unwrap_or(u64::MAX);
-    for (child, link, mut offer) in offers.untrimmed_offers() {
+    for UntrimmedOffer {
+        child,
+        link,
+        mut offer,
+    } in offers.untrimmed_offers()
+    {
         offer.shapes = trim_shapes(&offer.shapes, &mut millicores_left);
         // Workers with user-defined resources are listed in both `shapes` and `counted`, so trim
         // `counted` too. Cap each entry's cores at those of the largest worker left in `shapes`, or

@@ -25,7 +25,7 @@ impl Foreman {
             self.deactivate(master);
             self.leases
                 .unconfirmed_ends
-                .retain(|(key, ..)| key.master != master);
+                .retain(|end| end.key.master != master);
             if let Some(reserve) = self.reserves.by_master.get_mut(&master) {
                 reserve.inputs.resume();
             }

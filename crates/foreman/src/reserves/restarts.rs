@@ -19,7 +19,7 @@ use muster_proto::wire::{Assigned, ReserveBatch};
 use muster_proto::{AttemptId, MasterId, Span, TaskKey};
 
 use crate::SpoolEvent;
-use crate::attempts::leases::{EarlyEnd, Lease};
+use crate::attempts::leases::{EarlyEnd, Lease, UnconfirmedEnd};
 use crate::durable::reserves::{ReserveEntry, ReserveEvent, SavedRun};
 use crate::links::parent_links::ParentLinks;
 use crate::{Effect, Foreman, Spool, SpooledResult};
@@ -57,7 +57,8 @@ impl Foreman {
     /// Requeues lost or interrupted tasks that their master may not know about. The site reports
     /// each such run, but if the master disconnects before confirming, the report may be lost.
     pub(crate) fn restart_lost(&mut self, out: &mut Vec<Effect>) {
-        for (key, lease, end) in std::mem::take(&mut self.leases.unconfirmed_ends) {
+        for UnconfirmedEnd { key, lease, end } in std::mem::take(&mut self.leases.unconfirmed_ends)
+        {
             let attempt = AttemptId {
                 key,
                 attempt_no: lease.attempt_no,
@@ -78,7 +79,9 @@ impl Foreman {
             }
             if self.links.parents.link_to(key.master).is_some() {
                 // The master may still confirm the report, so keep waiting.
-                self.leases.unconfirmed_ends.push((key, lease, end));
+                self.leases
+                    .unconfirmed_ends
+                    .push(UnconfirmedEnd { key, lease, end });
             } else if let Some(entry) = self.entry_to_restart(attempt, Some(&lease)) {
                 if let EarlyEnd::Lost(loss) = end {
                     self.restart(key.master, entry, Some(loss), out);
@@ -104,7 +107,9 @@ impl Foreman {
     pub(super) fn confirm_losses(&mut self, master: MasterId) {
         self.leases
             .unconfirmed_ends
-            .retain(|(key, _, end)| key.master != master || *end == EarlyEnd::Interrupted);
+            .retain(|UnconfirmedEnd { key, end, .. }| {
+                key.master != master || *end == EarlyEnd::Interrupted
+            });
     }
 
     /// Resumes the interrupted tasks whose masters are disconnected. Returns the remaining results,

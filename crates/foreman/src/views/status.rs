@@ -32,9 +32,9 @@ impl Foreman {
             masters: self.links.masters.len(),
             ..SiteCapacity::default()
         };
-        for (child, _, _) in self.links.children.connected() {
+        for child in self.links.children.connected() {
             capacity.children += 1;
-            capacity.slots += self.leases.sched.slot_count(child);
+            capacity.slots += self.leases.sched.slot_count(child.id);
         }
         capacity
     }

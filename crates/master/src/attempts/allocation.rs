@@ -21,7 +21,13 @@ pub(crate) struct CategoryUsage {
 #[derive(Debug, Default)]
 struct Histogram {
     /// Maps each bucket's upper bound to its task count and their total run time in milliseconds.
-    counts: BTreeMap<u64, (u64, u64)>,
+    counts: BTreeMap<u64, BucketTotals>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct BucketTotals {
+    tasks: u64,
+    wall_ms: u64,
 }
 
 impl CategoryUsage {
@@ -76,9 +82,9 @@ impl Histogram {
     /// Adds a task's measurement. An amount of 0 means "not measured" and is ignored.
     fn add(&mut self, amount: u64, wall_ms: u64) {
         if amount > 0 {
-            let (tasks, wall) = self.counts.entry(round_up(amount)).or_default();
-            *tasks += 1;
-            *wall += wall_ms.max(1);
+            let totals = self.counts.entry(round_up(amount)).or_default();
+            totals.tasks += 1;
+            totals.wall_ms += wall_ms.max(1);
         }
     }
 
@@ -94,10 +100,10 @@ impl Histogram {
     /// GiB costs 80. `mode` decides whether tasks are weighted equally or by run time.
     fn first_attempt_allocation(&self, mode: AllocationMode) -> Option<u64> {
         let greatest = self.greatest()?;
-        let weight = |(tasks, wall): (u64, u64)| match mode {
+        let weight = |totals: BucketTotals| match mode {
             AllocationMode::Fixed | AllocationMode::Max => None,
-            AllocationMode::MinWaste => Some(wall),
-            AllocationMode::MaxThroughput => Some(tasks),
+            AllocationMode::MinWaste => Some(totals.wall_ms),
+            AllocationMode::MaxThroughput => Some(totals.tasks),
         };
         let total: u64 = self
             .counts

@@ -94,7 +94,7 @@ pub(crate) fn continue_task(
     let checkpoint_name = declared_checkpoint_files(template, open_task)
         .next()
         .map(|file| file.name.clone());
-    let (next, has_saved) = next_checkpoint(template, open_task, run_result);
+    let CheckpointUpdate { next, has_saved } = next_checkpoint(template, open_task, run_result);
     record_checkpoint(journal, task, next, out)?;
     let live = leases.tasks.or_default(task);
     live.stage = TaskStage::Ready;
@@ -252,12 +252,17 @@ fn returned_file(saved: &InputFile) -> ReturnedFile {
     }
 }
 
+struct CheckpointUpdate {
+    next: Checkpoint,
+    has_saved: bool,
+}
+
 /// Returns a task's checkpoint after an interruption, and whether the attempt saved progress.
 fn next_checkpoint(
     template: &Template,
     open_task: &OpenTask,
     run_result: &RunResult,
-) -> (Checkpoint, bool) {
+) -> CheckpointUpdate {
     let previous = open_task.body.checkpoint().cloned().unwrap_or_default();
     let wall = run_result.measured.wall;
     if run_result.interruption.is_none() {
@@ -277,13 +282,22 @@ fn next_checkpoint(
         });
         next.run_time = previous.run_time + wall;
         return if has_new_file {
-            (next, true)
+            CheckpointUpdate {
+                next,
+                has_saved: true,
+            }
         } else {
-            (previous, template.in_place.is_some())
+            CheckpointUpdate {
+                next: previous,
+                has_saved: template.in_place.is_some(),
+            }
         };
     }
     let next = previous.after_interruption(template.checkpoint_interval, run_result);
-    (next, run_result.checkpoint().is_some())
+    CheckpointUpdate {
+        next,
+        has_saved: run_result.checkpoint().is_some(),
+    }
 }
 
 /// Returns an attempt's snapshot if it is newer than the task's checkpoint. The check is needed

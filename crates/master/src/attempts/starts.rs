@@ -157,7 +157,7 @@ impl Start {
         let mut links = vec![link];
         if epoch > journal.state().epoch {
             journal.record_before_assignments(MasterEvent::EpochRaised(epoch), out);
-            links = children.connected().map(|(_, link, _)| link).collect();
+            links = children.connected().map(|child| child.link).collect();
         }
         let code = CloseCode::Done;
         out.extend(links.into_iter().map(|link| Output::Close { link, code }));

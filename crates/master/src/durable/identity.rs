@@ -104,8 +104,10 @@ impl DurableState {
             foreign.push((first_foreign, Epoch(epoch.0 - 1)));
         }
         if foreign.len() > ISSUED_RANGES_MAX {
-            // Bound the list by merging the two oldest `(first, last)` ranges.
-            foreign[0].1 = foreign.remove(1).1;
+            // Bound the list by merging the two oldest ranges.
+            let (first, _) = foreign[0];
+            let (_, last) = foreign.remove(1);
+            foreign[0] = (first, last);
         }
         self.epoch = epoch;
     }

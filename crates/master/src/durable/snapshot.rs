@@ -150,7 +150,7 @@ impl DurableState {
         parts.extend(self.submits.save().map(StatePart::Submit));
         self.add_output_parts(&mut parts);
         let submitters = { self.submitters.iter() }
-            .map(|(first, last, name)| MasterEvent::SubmittedBy(first, last, name));
+            .map(|range| MasterEvent::SubmittedBy(range.first, range.last, range.submitter));
         let drained = (!self.drains.is_empty()).then(|| MasterEvent::Drained(self.drains.clone()));
         let ended_sessions = cut(self.ended_sessions.iter().copied(), |_| ITEM_BYTES).into_iter();
         let lease_holders = self.lessees.iter().cloned().map(MasterEvent::Leased);

@@ -19,12 +19,13 @@ impl UnsuccessfulTasks {
     /// Records the final state of a range of tasks. Beyond `UNSUCCESSFUL_RANGES_MAX` ranges, the
     /// oldest range is forgotten.
     pub fn add(&mut self, range: TaskRange, state: KnownState) {
+        let (_, last) = range;
         match state {
-            _ if range.1 <= self.forgotten_up_to => return,
+            _ if last <= self.forgotten_up_to => return,
             KnownState::Open | KnownState::Done => return,
             KnownState::Failed => self.failed.insert_range(range),
             KnownState::Cancelled => self.cancelled.insert_range(range),
-            KnownState::Forgotten => self.forgotten_up_to = range.1,
+            KnownState::Forgotten => self.forgotten_up_to = last,
         }
         if self.failed.range_count() + self.cancelled.range_count() > UNSUCCESSFUL_RANGES_MAX {
             let sets = [&mut self.failed, &mut self.cancelled].into_iter();
@@ -39,8 +40,9 @@ impl UnsuccessfulTasks {
 
     /// Returns the forgotten, then the failed, then the cancelled parts of a range.
     pub fn parts_of(&self, range: TaskRange) -> impl Iterator<Item = (TaskRange, KnownState)> {
-        let forgotten = (range.0, range.1.min(self.forgotten_up_to));
-        let forgotten = (forgotten.0 <= forgotten.1).then_some((forgotten, KnownState::Forgotten));
+        let (first, last) = range;
+        let last = last.min(self.forgotten_up_to);
+        let forgotten = (first <= last).then_some(((first, last), KnownState::Forgotten));
         let failed = self.failed_in(range).map(|part| (part, KnownState::Failed));
         let cancelled = self.cancelled.present_in(range);
         let cancelled = cancelled.map(|part| (part, KnownState::Cancelled));

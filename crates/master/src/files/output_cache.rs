@@ -37,8 +37,10 @@ pub(crate) struct CacheEviction {
     due: VecDeque<(Time, TaskId)>,
     /// Tasks whose outputs are due for eviction, but are kept because a failed task needs them.
     pinned: BTreeSet<TaskId>,
-    /// The `(file count, bytes)` of the pinned outputs, which do not count against the limits.
-    pinned_files_and_bytes: (usize, u64),
+    /// The number of files in the pinned outputs, which do not count against the limits.
+    pinned_files: usize,
+    /// The disk space of the pinned outputs.
+    pinned_bytes: u64,
     /// Tasks with an output that was missing from the store at startup.
     incomplete: BTreeSet<TaskId>,
 }
@@ -82,12 +84,13 @@ impl CacheEviction {
             bytes_max: OUTPUT_CACHE_BYTES,
             incomplete: due
                 .iter()
-                .filter(|entry| entry.0 == Time(0))
-                .map(|entry| entry.1)
+                .filter(|(at, _)| *at == Time(0))
+                .map(|(_, task)| *task)
                 .collect(),
             due: due.into(),
             pinned: BTreeSet::new(),
-            pinned_files_and_bytes: (0, 0),
+            pinned_files: 0,
+            pinned_bytes: 0,
         }
     }
 
@@ -114,12 +117,8 @@ impl CacheEviction {
         self.pinned = needed;
         for task in unneeded {
             let outputs = state.output_cache.get(task).unwrap_or_default();
-            self.pinned_files_and_bytes.0 =
-                self.pinned_files_and_bytes.0.saturating_sub(outputs.len());
-            self.pinned_files_and_bytes.1 = self
-                .pinned_files_and_bytes
-                .1
-                .saturating_sub(disk_bytes(outputs));
+            self.pinned_files = self.pinned_files.saturating_sub(outputs.len());
+            self.pinned_bytes = self.pinned_bytes.saturating_sub(disk_bytes(outputs));
             self.due.push_front((Time(0), task));
         }
     }
@@ -138,10 +137,8 @@ impl CacheEviction {
         let is_disk_full = disk.is_full(now, arrivals);
         let state = journal.state();
         let cache = &state.output_cache;
-        let mut files = cache
-            .file_count
-            .saturating_sub(self.pinned_files_and_bytes.0);
-        let mut bytes = cache.bytes.saturating_sub(self.pinned_files_and_bytes.1);
+        let mut files = cache.file_count.saturating_sub(self.pinned_files);
+        let mut bytes = cache.bytes.saturating_sub(self.pinned_bytes);
         let (mut evicted, mut needed_by_retries) = (Vec::new(), None);
         while let Some(&(at, task)) = self.due.front() {
             let is_over_limit = files > OUTPUT_CACHE_FILES_MAX
@@ -161,8 +158,8 @@ impl CacheEviction {
             if !needed_by_retries.contains(&task) || self.incomplete.remove(&task) {
                 evicted.push(task);
             } else if self.pinned.insert(task) {
-                self.pinned_files_and_bytes.0 += outputs.len();
-                self.pinned_files_and_bytes.1 += disk_bytes(outputs);
+                self.pinned_files += outputs.len();
+                self.pinned_bytes += disk_bytes(outputs);
             }
         }
         for tasks in evicted.chunks(BATCH_MAX) {

@@ -24,9 +24,7 @@ impl Master {
         let Leases {
             sched, children, ..
         } = &self.attempts.leases;
-        let slots = children
-            .connected()
-            .map(|(child, ..)| sched.slot_count(child));
+        let slots = children.connected().map(|child| sched.slot_count(child.id));
         slots.map(u64::from).sum()
     }
 

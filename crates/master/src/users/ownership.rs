@@ -19,16 +19,24 @@ pub struct Submitters {
     ranges: BTreeMap<TaskId, (TaskId, String)>,
 }
 
+/// Consecutive tasks that one person submitted.
+#[derive(Debug)]
+pub(crate) struct SubmittedRange {
+    pub first: TaskId,
+    pub last: TaskId,
+    pub submitter: String,
+}
+
 impl Submitters {
     /// Adds a person's tasks, which must have higher numbers than all known tasks.
     pub(crate) fn add(&mut self, first: TaskId, last: TaskId, name: &str) {
-        // Extend the last range if it ends just before `first` and has the same submitter. The
-        // entry's value is (last task, submitter).
+        // Extend the last range if it ends just before `first` and has the same submitter.
         if let Some(mut last_range) = self.ranges.last_entry()
-            && last_range.get().0.0 + 1 == first.0
-            && last_range.get().1 == name
+            && let (end, submitter) = last_range.get_mut()
+            && end.0 + 1 == first.0
+            && submitter.as_str() == name
         {
-            last_range.get_mut().0 = last;
+            *end = last;
             return;
         }
         self.ranges.insert(first, (last, name.to_owned()));
@@ -97,9 +105,15 @@ impl Submitters {
         self.ranges.len()
     }
 
-    /// Iterates over the ranges as `(first, last, submitter)`.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (TaskId, TaskId, String)> {
-        { self.ranges.iter() }.map(|(first, (last, name))| (*first, *last, name.clone()))
+    /// Iterates over the ranges in order.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = SubmittedRange> {
+        self.ranges
+            .iter()
+            .map(|(first, (last, name))| SubmittedRange {
+                first: *first,
+                last: *last,
+                submitter: name.clone(),
+            })
     }
 }
 

@@ -61,8 +61,13 @@ pub(crate) struct Submits {
     sweep_bytes: usize,
 }
 
-/// Identifies a submit as `(key, submitter)`. The submitter is `None` for the project's owner.
-type SubmitName = (SubmitKey, Option<String>);
+/// Identifies a submit.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct SubmitName {
+    key: SubmitKey,
+    /// The submitter, or `None` for the project's owner.
+    person: Option<String>,
+}
 
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Submit {
@@ -84,10 +89,10 @@ pub(crate) fn send_submit(
     let person = person.map(str::to_owned);
     let submits = &journal.state().submits;
     let name = match query.key {
-        Some(key) => Some((key, person)),
+        Some(key) => Some(SubmitName { key, person }),
         None => {
             let mut names = submits.runs_in(query.range).map(|(name, _)| name);
-            names.find(|(_, submitter)| *submitter == person).cloned()
+            names.find(|name| name.person == person).cloned()
         }
     };
     let record = name.and_then(|name| submits.record(&name, query.range));
@@ -128,9 +133,14 @@ fn progress_of(state: &DurableState, owner: Option<&str>, name: &SubmitName) -> 
     let runs = submit
         .runs
         .iter()
-        .map(|first| state.submits.runs[first].1.range());
+        .map(|first| state.submits.run_at(*first).range());
     let mut progress = SubmitProgress {
-        person: name.1.as_deref().or(owner).unwrap_or_default().to_owned(),
+        person: name
+            .person
+            .as_deref()
+            .or(owner)
+            .unwrap_or_default()
+            .to_owned(),
         at_ms: submit.at_ms,
         ..SubmitProgress::default()
     };
@@ -144,7 +154,7 @@ fn progress_of(state: &DurableState, owner: Option<&str>, name: &SubmitName) -> 
         progress.retried += state.failed.retried_in(first, last).count() as u64;
         // Once the list is full, extend its last range to cover the remaining tasks.
         match progress.ranges.get_mut(RANGES_SHOWN_MAX - 1) {
-            Some(rest) => rest.1 = last,
+            Some((_, end)) => *end = last,
             None => progress.ranges.push((first, last)),
         }
     }
@@ -163,7 +173,7 @@ pub(crate) fn explain_submit(
     let count: u64 = submit
         .runs
         .iter()
-        .map(|first| submits.runs[first].1.count)
+        .map(|first| submits.run_at(*first).count)
         .sum();
     let age = Span(now_ms.saturating_sub(submit.at_ms).saturating_mul(1_000));
     Some(Explanation::Submit {
@@ -184,9 +194,12 @@ impl DurableState {
         part: &SubmitPart,
     ) {
         let template = self.templates.get(&template).map(|shared| &shared.template);
-        let Some(name) =
-            template.and_then(|template| Some((template.submit?, template.submitter.clone())))
-        else {
+        let Some(name) = template.and_then(|template| {
+            Some(SubmitName {
+                key: template.submit?,
+                person: template.submitter.clone(),
+            })
+        }) else {
             return;
         };
         self.submits.add(&name, first, count, part);
@@ -229,7 +242,7 @@ impl Submits {
             batch_starts.extend(submit.runs.is_empty().then_some(TaskId(0)));
             batch_starts.into_iter().filter_map(|first| {
                 Some(SavedSubmit {
-                    person: name.1.clone(),
+                    person: name.person.clone(),
                     record: self.record(name, (first, TaskId(u64::MAX)))?,
                     next_row: submit.next_row,
                     sweep_bytes: self.sweep_bytes,
@@ -246,7 +259,10 @@ impl Submits {
             note,
             runs,
         } = &saved.record;
-        let name = (*key, saved.person.clone());
+        let name = SubmitName {
+            key: *key,
+            person: saved.person.clone(),
+        };
         if !self.submits.contains_key(&name) {
             self.begin(&name, *at_ms, note.clone());
         }
@@ -350,11 +366,20 @@ impl Submits {
         self.sweep_bytes = 2 * self.bytes;
     }
 
+    /// Returns the run that begins at `first`, which must exist.
+    fn run_at(&self, first: TaskId) -> RowRun {
+        let (_, run) = &self.runs[&first];
+        *run
+    }
+
     /// Returns the runs that overlap `range`, in order.
     fn runs_in(&self, range: TaskRange) -> impl Iterator<Item = &(SubmitName, RowRun)> {
         let (first, last) = range;
         let containing_run = self.runs.range(..=first).next_back();
-        let containing_run = containing_run.filter(|(_, (_, run))| first <= run.range().1);
+        let containing_run = containing_run.filter(|(_, (_, run))| {
+            let (_, end) = run.range();
+            first <= end
+        });
         let from = containing_run.map_or(first, |(from, _)| *from);
         let runs = self.runs.range(from..).map(|(_, run)| run);
         runs.take_while(move |(_, run)| run.first <= last)
@@ -368,10 +393,13 @@ impl Submits {
         let runs = submit
             .runs
             .range(from.unwrap_or(first)..)
-            .map(|task| self.runs[task].1);
-        let runs = runs.skip_while(|run| run.range().1 < first);
+            .map(|task| self.run_at(*task));
+        let runs = runs.skip_while(|run| {
+            let (_, end) = run.range();
+            end < first
+        });
         Some(SubmitRecord {
-            key: name.0,
+            key: name.key,
             at_ms: submit.at_ms,
             note: submit.note.clone(),
             runs: runs

@@ -87,7 +87,8 @@ pub(crate) fn records_queued_with(
     other: TaskId,
 ) -> Vec<TaskRecord> {
     let (state, sched) = (view.state, &view.leases.sched);
-    let open = state.open.range(range.0..=range.1).map(|(task, _)| task);
+    let (first, last) = range;
+    let open = state.open.range(first..=last).map(|(task, _)| task);
     let is_in_same_queue = |task: &TaskId| {
         sched.is_queued_with(state.key(*task), state.key(other))
             || state.held.contains(other) && state.held.contains(*task)

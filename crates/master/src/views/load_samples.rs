@@ -23,22 +23,37 @@ pub(crate) struct ProjectActivity {
     table: ActivityTable,
     /// Combines a burst of changes into one measurement of the load.
     debounce: Debounce,
-    /// The numbers of submitted, finished and leased tasks at the last tick.
-    last_task_counts: (u64, u64, u64),
+    /// The counts at the last tick.
+    last_task_counts: WatchedCounts,
     /// The number of tasks that were running at each site at `measured_at`.
     running_by_site: BTreeMap<String, u64>,
     measured_at: Time,
-    /// The current sample, with its start and end times.
-    sample: Option<(LoadSample, Time, Time)>,
+    sample: Option<OpenSample>,
     last_logged_phases: PhaseCounts,
     /// Since when the project has had unfinished tasks.
     busy_since: Option<Time>,
 }
 
+/// The task counts whose change triggers a measurement of the load.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct WatchedCounts {
+    submitted: u64,
+    finished: u64,
+    leased: u64,
+}
+
+/// The load sample that is being collected.
+#[derive(Debug)]
+struct OpenSample {
+    load: LoadSample,
+    begin: Time,
+    end: Time,
+}
+
 impl ProjectActivity {
     pub fn deadline(&self) -> Option<Deadline> {
-        let sample = self.sample.as_ref().map(|(.., at)| Deadline {
-            at: *at,
+        let sample = self.sample.as_ref().map(|sample| Deadline {
+            at: sample.end,
             why: "a sample of the load is due",
         });
         sample.into_iter().chain(self.debounce.deadline()).min()
@@ -64,11 +79,15 @@ impl ProjectActivity {
         dependents: &Dependents,
     ) -> Option<LoadSample> {
         let counts = count_tasks(state, leases);
-        let counts = (counts.submitted, counts.accounted, counts.leased);
+        let counts = WatchedCounts {
+            submitted: counts.submitted,
+            finished: counts.accounted,
+            leased: counts.leased,
+        };
         if std::mem::replace(&mut self.last_task_counts, counts) != counts {
             self.debounce.note_change(now);
         }
-        let is_complete = |(_, _, end): &(LoadSample, Time, Time)| *end <= now;
+        let is_complete = |sample: &OpenSample| sample.end <= now;
         if !self.debounce.take_due(now) && !self.sample.as_ref().is_some_and(is_complete) {
             return None;
         }
@@ -82,11 +101,11 @@ impl ProjectActivity {
             activity: Some(&self.table),
         };
         let sites = view.site_activities();
-        let sample = finished_sample.map(|(sample, begin, _)| LoadSample {
+        let sample = finished_sample.map(|OpenSample { load, begin, .. }| LoadSample {
             at_ms: wall.ms_at(now),
             span_ms: now.since(begin).0 / 1_000,
             phases: view.count_phases(&sites),
-            ..sample
+            ..load
         });
         let running = sites
             .iter()
@@ -112,14 +131,17 @@ impl ProjectActivity {
         self.busy_since = has_open_tasks.then(|| self.busy_since.unwrap_or(now));
         let busy_time = now.since(self.busy_since.unwrap_or(now));
         let interval = Span(busy_time.0 / SAMPLES_PER_BUSY_TIME).clamp(INTERVAL_MIN, INTERVAL_MAX);
-        let (sample, begin, end) =
-            (self.sample).get_or_insert_with(|| (LoadSample::default(), now, now + interval));
+        let OpenSample { load, begin, end } = self.sample.get_or_insert_with(|| OpenSample {
+            load: LoadSample::default(),
+            begin: now,
+            end: now + interval,
+        });
         // End the sample earlier if the interval has shrunk, because the project has become idle.
         *end = (*end).min(*begin + interval);
         // A `Span` counts microseconds.
         let elapsed_ms = now.since(self.measured_at).0 / 1_000;
         for (site, running) in &self.running_by_site {
-            sample.add_run_time(site, running.saturating_mul(elapsed_ms));
+            load.add_run_time(site, running.saturating_mul(elapsed_ms));
         }
         self.measured_at = now;
     }

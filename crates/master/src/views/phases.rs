@@ -150,7 +150,8 @@ impl DurableState {
                     // neither.
                     let issued = self.numbering.issued_in(part);
                     let issued: u64 = issued.map(|issued| length(issued.range())).sum();
-                    let open = self.open.count(part.0..=part.1) as u64;
+                    let (first, last) = part;
+                    let open = self.open.count(first..=last) as u64;
                     counts.forgotten += issued.saturating_sub(open);
                 }
                 KnownState::Open | KnownState::Done => {}

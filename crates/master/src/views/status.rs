@@ -165,12 +165,12 @@ impl StatusView<'_> {
             let person = people.entry(name).or_default();
             person.core_time = person.core_time.max(time);
         }
-        for (name, (queued, running)) in self.phases.leases.sched.tasks_by_person() {
+        for (name, tasks) in self.phases.leases.sched.tasks_by_person() {
             let person = people
                 .entry(if name.is_empty() { OWNER } else { name })
                 .or_default();
-            person.queued += queued;
-            person.running += running;
+            person.queued += tasks.queued;
+            person.running += tasks.running;
         }
         let named = people.into_iter().map(|(name, usage)| PersonUsage {
             name: name.to_owned(),

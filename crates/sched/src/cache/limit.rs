@@ -15,10 +15,16 @@ pub(super) struct CacheLimit {
     pub space: DiskSpace,
     /// The limit derived from the free disk space.
     disk_limit: u64,
-    /// The limit inferred from an exceeded quota, and its expiry time.
-    quota_limit: Option<(u64, Time)>,
+    /// The limit inferred from an exceeded quota.
+    quota_limit: Option<QuotaLimit>,
     /// The peak size of the cache since the last measurement.
     peak_bytes: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct QuotaLimit {
+    bytes: u64,
+    until: Time,
 }
 
 impl CacheLimit {
@@ -47,18 +53,24 @@ impl CacheLimit {
         // files. Files in use cannot be evicted, so the cache can still outgrow its limit. If it
         // reaches 1000 MB without an error, the quota must be larger, and the limit becomes 500 MB.
         self.quota_limit = if space.was_over_quota {
-            Some((peak / 2, now + QUOTA_LIMIT_LIFETIME))
+            Some(QuotaLimit {
+                bytes: peak / 2,
+                until: now + QUOTA_LIMIT_LIFETIME,
+            })
         } else {
             self.quota_limit
-                .filter(|(_, until)| now < *until)
-                .map(|(bytes, until)| (bytes.max(peak / 2), until))
+                .filter(|limit| now < limit.until)
+                .map(|limit| QuotaLimit {
+                    bytes: limit.bytes.max(peak / 2),
+                    ..limit
+                })
         };
     }
 
     /// Returns the smaller of the disk limit and the quota limit.
     pub fn disk_or_quota_limit(&self) -> u64 {
         self.quota_limit
-            .map_or(self.disk_limit, |(bytes, _)| bytes.min(self.disk_limit))
+            .map_or(self.disk_limit, |limit| limit.bytes.min(self.disk_limit))
     }
 
     /// Returns the smallest of all limits.

@@ -102,6 +102,13 @@ pub struct QueuedTasks {
     pub last: TaskKey,
 }
 
+/// The numbers of one submitter's unfinished tasks.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SubmitterTasks {
+    pub queued: u64,
+    pub running: u64,
+}
+
 impl Scheduler {
     /// Returns the non-empty queues, in scheduling order.
     pub fn queues(&self) -> impl Iterator<Item = QueuedTasks> {
@@ -157,9 +164,9 @@ impl Scheduler {
 
     /// Returns each submitter's numbers of queued and running tasks. Tasks that wait at a child
     /// count as queued. The project owner has an empty name.
-    pub fn tasks_by_person(&self) -> BTreeMap<&str, (u64, u64)> {
+    pub fn tasks_by_person(&self) -> BTreeMap<&str, SubmitterTasks> {
         let waiting_by_class = self.waiting_at_children();
-        let mut people: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
+        let mut people: BTreeMap<&str, SubmitterTasks> = BTreeMap::new();
         for (number, class) in self
             .classes
             .iter()
@@ -168,7 +175,8 @@ impl Scheduler {
             let waiting_at_children = waiting_by_class
                 .get(&number)
                 .map_or(0, |count| class.leased.min(*count));
-            let (queued, running) = people.entry(&class.spec.submitter).or_default();
+            let SubmitterTasks { queued, running } =
+                people.entry(&class.spec.submitter).or_default();
             *queued += u64::from(class.queue.length + waiting_at_children);
             *running += u64::from(class.leased - waiting_at_children);
         }

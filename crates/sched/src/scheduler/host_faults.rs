@@ -110,8 +110,8 @@ impl HostRecord {
 #[derive(Debug, Default)]
 pub(super) struct HostFaults {
     moved_tasks: BTreeMap<TaskKey, MovedTask>,
-    /// When each exclusion ends, with its child and class. Entries may be stale.
-    exclusions: BTreeSet<(Time, ChildId, u32)>,
+    /// Entries may be stale.
+    exclusions: BTreeSet<HostExclusion>,
     /// The sites that could start more workers. Entries may be stale.
     pool_sites: BTreeSet<ChildId>,
     /// `(deadline, class)` for each class that waits for a site in `pool_sites` to start its first
@@ -121,6 +121,14 @@ pub(super) struct HostFaults {
     has_lifted_exclusion: bool,
     /// The latest failures, oldest first. They outlive their classes, for `muster status`.
     reports: VecDeque<FailureReport>,
+}
+
+/// The exclusion of a class from a child. The exclusion that ends first sorts first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct HostExclusion {
+    until: Time,
+    child: ChildId,
+    class: u32,
 }
 
 #[derive(Debug, Default)]
@@ -289,12 +297,12 @@ impl Scheduler {
         let awaits_site = self.has_moved_tasks() && self.awaits_site(class);
         let avoided = awaits_site.then(|| self.children.iter().filter(has_failed));
         let exclusions = self.host_faults.exclusions.iter();
-        let class_exclusions =
-            exclusions.filter(move |(.., excluded_class)| *excluded_class == class);
-        let excluded = class_exclusions.filter_map(move |(until, child, _)| {
-            let child = self.children.get(self.children.find(*child)?);
-            (Self::failing_until(class, child) == Some(*until)).then_some(child)
-        });
+        let class_exclusions = exclusions.filter(move |exclusion| exclusion.class == class);
+        let excluded =
+            class_exclusions.filter_map(move |HostExclusion { until, child, .. }| {
+                let child = self.children.get(self.children.find(*child)?);
+                (Self::failing_until(class, child) == Some(*until)).then_some(child)
+            });
         excluded.chain(avoided.into_iter().flatten())
     }
 
@@ -326,7 +334,11 @@ impl Scheduler {
 
     /// Ends the exclusions that are over. Returns whether any has ended since the last call.
     pub(super) fn end_host_exclusions(&mut self) -> bool {
-        while let Some(&(until, child, class)) = self.host_faults.exclusions.first()
+        while let Some(&HostExclusion {
+            until,
+            child,
+            class,
+        }) = self.host_faults.exclusions.first()
             && until <= self.now
         {
             self.host_faults.exclusions.pop_first();
@@ -353,7 +365,7 @@ impl Scheduler {
 
     /// Returns when the next exclusion or site wait ends.
     pub(super) fn host_exclusion_deadline(&self) -> Option<Deadline> {
-        let exclusion = self.host_faults.exclusions.first().map(|(at, ..)| *at);
+        let exclusion = self.host_faults.exclusions.first().map(|first| first.until);
         let wait = self.host_faults.site_waits.first().map(|(at, _)| *at);
         exclusion.into_iter().chain(wait).min().map(|at| Deadline {
             at,
@@ -587,7 +599,11 @@ impl Scheduler {
                     .host_records
                     .or_insert_with(class, HostRecord::default);
                 record.excluded_until = Some(now + duration);
-                (self.host_faults.exclusions).insert((now + duration, child.id, class));
+                self.host_faults.exclusions.insert(HostExclusion {
+                    until: now + duration,
+                    child: child.id,
+                    class,
+                });
             }
         }
         self.show_report(pair);

@@ -37,8 +37,8 @@ impl StepIds {
             self.last_id = self.last_id.wrapping_add(1);
             self.last_id
         });
-        // Count one more class in the step.
-        self.by_id.entry(id).or_insert((rounded, 0)).1 += 1;
+        let (_, class_count) = self.by_id.entry(id).or_insert((rounded, 0));
+        *class_count += 1;
         id
     }
 

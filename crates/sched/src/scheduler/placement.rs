@@ -61,6 +61,13 @@ pub(super) enum SlotKind {
     Prefetched,
 }
 
+/// A queued task and the child chosen for it, both as table indexes.
+struct TaskMatch {
+    task: u32,
+    child: u32,
+    kind: SlotKind,
+}
+
 impl Scheduler {
     /// Places tasks from one class until it is another class's turn, `out` has `out_len_max` entries, or
     /// no child has a slot. Returns whether the class may place more tasks in this pass.
@@ -95,7 +102,11 @@ impl Scheduler {
                 is_limited = true;
                 break;
             }
-            let Some((first, child, kind)) = self.match_task(class, task_inputs, &mut inputs)
+            let Some(TaskMatch {
+                task: first,
+                child,
+                kind,
+            }) = self.match_task(class, task_inputs, &mut inputs)
             else {
                 is_blocked = true;
                 break;
@@ -184,7 +195,7 @@ impl Scheduler {
         }
     }
 
-    /// Finds a queued task and a child for it, and returns `(task index, child index, slot kind)`.
+    /// Finds a queued task and a child for it.
     /// Starts at the front of the queue. Skips a task that avoids all the available children, for
     /// example because it was lost there.
     fn match_task(
@@ -192,7 +203,7 @@ impl Scheduler {
         class: u32,
         task_inputs: &dyn TaskInputs,
         inputs: &mut Vec<FileRef>,
-    ) -> Option<(u32, u32, SlotKind)> {
+    ) -> Option<TaskMatch> {
         let mut task = self.classes.get(class).queue.first;
         for _ in 0..AVOIDING_SKIPPED_MAX {
             let class_state = self.classes.get(class);
@@ -202,7 +213,7 @@ impl Scheduler {
                 return None;
             }
             if let Some((child, kind)) = self.choose_child(class, task, task_inputs, inputs) {
-                return Some((task, child, kind));
+                return Some(TaskMatch { task, child, kind });
             }
             task = self.tasks.next(task);
         }

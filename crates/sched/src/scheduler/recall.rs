@@ -96,9 +96,9 @@ impl Scheduler {
         is_wanted: impl Fn(&Scheduler, u32) -> bool,
     ) -> Option<u32> {
         let index = self.find_target(class, targets, is_wanted)?;
-        let child = targets[index].0;
-        targets[index].1.take(&self.classes.get(class).spec.request);
-        if targets[index].1.is_empty() {
+        let (child, ref mut free) = targets[index];
+        free.take(&self.classes.get(class).spec.request);
+        if free.is_empty() {
             targets.swap_remove(index);
         }
         Some(child)

@@ -75,6 +75,15 @@ impl ReservedTasks {
     }
 }
 
+/// How many tasks of a class a site can run at once.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ReserveSlots {
+    /// With the site's current workers.
+    pub workers: u64,
+    /// With the site's worker pools at full size.
+    pub pools: u64,
+}
+
 impl Scheduler {
     /// Marks a waiting task as being in a reserve, or removes the mark. Does nothing if the task is
     /// not waiting.
@@ -143,20 +152,19 @@ impl Scheduler {
         !self.project_resources().is_empty() && self.tasks.find(key).is_some_and(uses)
     }
 
-    /// Returns how many tasks of a class a site can run at once, as a pair: with its current
-    /// workers, and with its worker pools at full size.
+    /// Returns how many tasks of a class a site can run at once.
     pub fn reserve_slots(
         &self,
         class: ClassId,
         child: ChildId,
         offer: &ReserveOffer,
-    ) -> (u64, u64) {
+    ) -> ReserveSlots {
         let Some(child) = self
             .children
             .find(child)
             .map(|number| self.children.get(number))
         else {
-            return (0, 0);
+            return ReserveSlots::default();
         };
         let entry = self.classes.get(class.0);
         let request = &entry.spec.request;
@@ -167,7 +175,7 @@ impl Scheduler {
             || child.has_name_among(&entry.spec.excluded)
             || Self::failing_until(class.0, child).is_some()
         {
-            return (0, 0);
+            return ReserveSlots::default();
         }
         let current_slots = child.class_slots(class.0, request);
         let fitting = child
@@ -183,7 +191,10 @@ impl Scheduler {
             .fold(0, u64::saturating_add);
         let slots_max = offer.cores_milli_max.unwrap_or(u64::MAX)
             / u64::from(request.resources.cores_milli.max(1));
-        (current_slots.into(), pool_slots.min(slots_max))
+        ReserveSlots {
+            workers: current_slots.into(),
+            pools: pool_slots.min(slots_max),
+        }
     }
 
     /// Returns the expected run time of a class at a site: the recent run time across all sites,

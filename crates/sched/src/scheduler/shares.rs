@@ -98,6 +98,14 @@ impl Share {
     }
 }
 
+/// The share that a holder uses, and the fair share that its weight entitles it to.
+#[derive(Clone, Copy, Debug)]
+pub struct SharePercentages<K> {
+    pub holder: K,
+    pub used_percent: u64,
+    pub due_percent: u64,
+}
+
 impl<K: Ord + Clone> Shares<K> {
     /// Adds a class to a holder, creating the holder if necessary. Returns the holder's number.
     pub fn acquire(&mut self, key: K, group: u32) -> u32 {
@@ -338,9 +346,9 @@ impl<K: Ord + Clone> Shares<K> {
         u32::try_from(lead.div_ceil(charge_per_task.max(1))).unwrap_or(u32::MAX)
     }
 
-    /// Returns `(holder, actual share, fair share)` in percent for each active holder. Returns
+    /// Returns the actual and the fair share in percent for each active holder. Returns
     /// nothing unless several holders are active.
-    pub fn share_percentages(&self, total: &ResourceSum) -> Vec<(K, u64, u64)> {
+    pub fn share_percentages(&self, total: &ResourceSum) -> Vec<SharePercentages<K>> {
         let holders = self
             .by_key
             .iter()
@@ -355,12 +363,10 @@ impl<K: Ord + Clone> Shares<K> {
             .iter()
             .map(|(_, share)| u64::from(share.weight))
             .sum();
-        let percentages = |(key, share): (&K, &Share)| {
-            (
-                key.clone(),
-                100 * share_of(share) / used.max(1),
-                100 * u64::from(share.weight) / weights,
-            )
+        let percentages = |(key, share): (&K, &Share)| SharePercentages {
+            holder: key.clone(),
+            used_percent: 100 * share_of(share) / used.max(1),
+            due_percent: 100 * u64::from(share.weight) / weights,
         };
         active.into_iter().map(percentages).collect()
     }

@@ -55,7 +55,8 @@ fn quantile(degrees_of_freedom: f64) -> f64 {
         .rev()
         .find(|(from, _)| *from <= degrees_of_freedom);
     // Rounding the degrees of freedom down gives a larger, conservative quantile.
-    row.map_or(QUANTILES[0].1, |(_, quantile)| *quantile)
+    let (_, quantile) = row.copied().unwrap_or(QUANTILES[0]);
+    quantile
 }
 
 /// The 97.5 % quantiles of Student's distribution, by degrees of freedom.

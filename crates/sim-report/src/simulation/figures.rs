@@ -186,7 +186,7 @@ pub fn core_time(report: &RunReport) -> StackedBarChart {
         ("lost", days.lost),
         ("idle", days.idle),
     ];
-    let total: f64 = parts.iter().map(|part| part.1).sum();
+    let total: f64 = parts.iter().map(|(_, amount)| *amount).sum();
     let segments = parts.map(|(name, amount)| {
         format!(
             "{name} {} ({})",
@@ -204,7 +204,7 @@ pub fn core_time(report: &RunReport) -> StackedBarChart {
         segments: segments.to_vec(),
         rows: vec![StackedBar {
             name: String::new(),
-            lengths: parts.map(|part| part.1).to_vec(),
+            lengths: parts.map(|(_, amount)| amount).to_vec(),
             note: String::new(),
         }],
     }
@@ -367,14 +367,14 @@ fn downsample(points: &[TimelinePoint]) -> Vec<&TimelinePoint> {
 /// Converts a panel's y values to thousands if they are too long for the axis labels.
 fn in_thousands(mut panel: Panel) -> Panel {
     let points = panel.series.iter().flat_map(|series| &series.points);
-    if points.map(|point| point.1).fold(0.0, f64::max) >= 1e6 {
+    if points.map(|(_, y)| *y).fold(0.0, f64::max) >= 1e6 {
         panel.y_title += " (thousands)";
-        for point in panel
+        for (_, y) in panel
             .series
             .iter_mut()
             .flat_map(|series| &mut series.points)
         {
-            point.1 /= 1e3;
+            *y /= 1e3;
         }
     }
     panel

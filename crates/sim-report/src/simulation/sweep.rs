@@ -40,6 +40,13 @@ struct SweepAxis {
     x_values: Vec<f64>,
 }
 
+/// One setting of a sweep, with the reports of its runs.
+struct SettingRuns<'a> {
+    setting: &'a [Override],
+    json: &'a [Value],
+    reports: &'a [RunReport],
+}
+
 impl Sweep {
     /// Pairs each setting with its reports, one per seed. Every setting needs at least one report.
     ///
@@ -83,9 +90,9 @@ impl Sweep {
         header.extend(["seed", "trace_hash", "bottleneck"].map(str::to_owned));
         let scaling = metrics::scaling_metrics();
         header.extend(scaling.iter().map(Metric::name));
-        let runs = self.rows().flat_map(|(setting, json_reports, reports)| {
-            let runs = json_reports.iter().zip(reports);
-            runs.map(move |(json, report)| (setting, json, report))
+        let runs = self.rows().flat_map(|row| {
+            let runs = row.json.iter().zip(row.reports);
+            runs.map(move |(json, report)| (row.setting, json, report))
         });
         let rows = runs.map(|(setting, json, report)| {
             let metric_cell = |metric: &Metric| {
@@ -109,10 +116,7 @@ impl Sweep {
 
     /// Returns the sweep as a page.
     pub fn page(&self) -> String {
-        let figures = self
-            .figures()
-            .into_iter()
-            .map(|named_figure| named_figure.1.html());
+        let figures = self.figures().into_iter().map(|(_, figure)| figure.html());
         let notes = self
             .notes()
             .into_iter()
@@ -181,14 +185,17 @@ impl Sweep {
             .into()
     }
 
-    /// Iterates over `(setting, its reports as JSON, its reports)`.
-    fn rows(&self) -> impl Iterator<Item = (&[Override], &[Value], &[RunReport])> {
+    fn rows(&self) -> impl Iterator<Item = SettingRuns<'_>> {
         let zipped = self
             .settings
             .iter()
             .zip(&self.json_reports)
             .zip(&self.reports);
-        zipped.map(|((setting, json_reports), reports)| (&**setting, &**json_reports, &**reports))
+        zipped.map(|((setting, json), reports)| SettingRuns {
+            setting,
+            json,
+            reports,
+        })
     }
 
     /// Returns a setting's value for each of the `swept_keys`.
@@ -206,9 +213,9 @@ impl Sweep {
         let columns = self.swept_keys.iter().cloned().chain(labels);
         let caption = format!("{}; after the bytes, losses by cause", self.title());
         let mut table = Table::new(caption, columns);
-        for (setting, json_reports, _) in self.rows() {
-            let figures = metrics.iter().map(|metric| metric.format(json_reports));
-            table.push(self.swept_values(setting).chain(figures));
+        for row in self.rows() {
+            let figures = metrics.iter().map(|metric| metric.format(row.json));
+            table.push(self.swept_values(row.setting).chain(figures));
         }
         table
     }
@@ -258,17 +265,18 @@ impl Sweep {
                 },
             ))
         });
-        // A candidate is `(number of distinct values, axis)`. On a tie, `max_by_key` returns the
-        // last candidate, which is the first key because the keys are reversed above.
-        axes.max_by_key(|candidate| candidate.0)
-            .map(|candidate| candidate.1)
+        // On a tie, `max_by_key` returns the last candidate, which is the first key because the
+        // keys are reversed above.
+        axes.max_by_key(|(distinct_values, _)| *distinct_values)
+            .map(|(_, axis)| axis)
     }
 
     /// Plots a metric, divided by `divisor`, against `axis`. Each combination of values of the
     /// other swept keys gets its own line.
     fn plot(&self, axis: &SweepAxis, metric: &Metric, y_title: &str, divisor: f64) -> LinePlot {
         let mut lines: Vec<(String, Vec<IntervalPoint>)> = Vec::new();
-        for ((setting, runs, _), &x) in self.rows().zip(&axis.x_values) {
+        for (row, &x) in self.rows().zip(&axis.x_values) {
+            let (setting, runs) = (row.setting, row.json);
             let others = self
                 .swept_keys
                 .iter()
@@ -308,7 +316,8 @@ impl Sweep {
             .map(|metric| metric.label.to_lowercase())
             .chain(["bottleneck".to_owned()]);
         let mut table = Table::new("Scaling", self.swept_keys.iter().cloned().chain(labels));
-        for (setting, json_reports, _) in self.rows() {
+        for row in self.rows() {
+            let (setting, json_reports) = (row.setting, row.json);
             let figures = metrics.iter().map(|metric| metric.format(json_reports));
             table.push(
                 self.swept_values(setting)
@@ -336,7 +345,8 @@ impl Sweep {
 
     fn bars(&self) -> StackedBarChart {
         let (unit_s, unit) = self.makespan_unit();
-        let rows = self.rows().map(|(setting, runs, _)| {
+        let rows = self.rows().map(|row| {
+            let (setting, runs) = (row.setting, row.json);
             let makespan = metrics::makespan().estimate(runs);
             let goodput = metrics::goodput().format(runs);
             let note = match runs {
@@ -388,8 +398,8 @@ fn parse_axis(values: &[String]) -> Option<(String, Vec<f64>)> {
     let (_, first_unit) = parse_quantity(values.first()?)?;
     in_unit(&first_unit, &|text| {
         parse_quantity(text)
-            .filter(|quantity| quantity.1 == first_unit)
-            .map(|quantity| quantity.0)
+            .filter(|(_, unit)| *unit == first_unit)
+            .map(|(number, _)| number)
     })
     .or_else(|| {
         in_unit("s", &|text| {

@@ -70,19 +70,23 @@ fn run(state: RegisterState, operation: Operation) -> (RegisterState, CallResult
 /// Returns whether the history is linearizable for a register that starts empty.
 pub fn is_linearizable(calls: &[Call]) -> bool {
     // Sort invocations and returns by time. A missing return sorts last.
-    let mut events: Vec<(u64, usize, bool)> = Vec::new();
+    let mut events: Vec<(u64, CallEvent)> = Vec::new();
     for (call_index, call) in calls.iter().enumerate() {
-        events.push((call.begun, call_index, true));
-        events.push((call.ended.map_or(u64::MAX, |(at, _)| at), call_index, false));
+        let event = |is_invocation| CallEvent {
+            call: call_index,
+            is_invocation,
+        };
+        events.push((call.begun, event(true)));
+        events.push((call.ended.map_or(u64::MAX, |(at, _)| at), event(false)));
     }
-    events.sort_by_key(|(at, call_index, is_invocation)| (*at, !is_invocation, *call_index));
+    events.sort_by_key(|(at, event)| (*at, !event.is_invocation, event.call));
     Search::new(calls, &events).run()
 }
 
 struct Search<'a> {
     calls: &'a [Call],
-    /// Invocations and returns in time order, as `(call index, is_invocation)`.
-    events: Vec<(usize, bool)>,
+    /// Invocations and returns in time order.
+    events: Vec<CallEvent>,
     /// `next` and `previous` form a circular doubly linked list of the events that are not yet
     /// linearized. The last index is the sentinel head.
     next: Vec<usize>,
@@ -95,21 +99,26 @@ struct Search<'a> {
     seen: HashSet<(Vec<u64>, RegisterState)>,
 }
 
+/// The invocation or the return of a call.
+#[derive(Clone, Copy, Debug)]
+struct CallEvent {
+    /// The index of the call in the history.
+    call: usize,
+    is_invocation: bool,
+}
+
 impl<'a> Search<'a> {
-    fn new(calls: &'a [Call], events: &[(u64, usize, bool)]) -> Self {
+    fn new(calls: &'a [Call], events: &[(u64, CallEvent)]) -> Self {
         let count = events.len();
         let mut return_of = vec![0; calls.len()];
-        for (index, (_, call, is_invocation)) in events.iter().enumerate() {
-            if !is_invocation {
-                return_of[*call] = index;
+        for (index, (_, event)) in events.iter().enumerate() {
+            if !event.is_invocation {
+                return_of[event.call] = index;
             }
         }
         Self {
             calls,
-            events: events
-                .iter()
-                .map(|(_, call, is_invocation)| (*call, *is_invocation))
-                .collect(),
+            events: events.iter().map(|(_, event)| *event).collect(),
             next: (0..=count).map(|index| (index + 1) % (count + 1)).collect(),
             previous: (0..=count)
                 .map(|index| (index + count) % (count + 1))
@@ -130,7 +139,10 @@ impl<'a> Search<'a> {
             if at == head {
                 return true;
             }
-            let (call, is_invocation) = self.events[at];
+            let CallEvent {
+                call,
+                is_invocation,
+            } = self.events[at];
             if is_invocation {
                 // Try this call as the next one in the order. If that fails, undo it and try a
                 // later call.
@@ -162,7 +174,7 @@ impl<'a> Search<'a> {
             let Some((index, before)) = stack.pop() else {
                 return false;
             };
-            let (call, _) = self.events[index];
+            let call = self.events[index].call;
             state = before;
             self.linearized[call / 64] ^= 1 << (call % 64);
             self.relink(self.return_of[call]);

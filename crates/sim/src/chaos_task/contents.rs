@@ -99,10 +99,14 @@ impl WrittenFiles {
             let saved = checkpoint.files.iter().find(|saved| saved.name == name);
             file.file = saved.map_or(file.file, |saved| saved.file);
         }
-        let (stdout, printed_steps) = checkpoint
+        let HashAndSteps {
+            hash: stdout,
+            steps: printed_steps,
+        } = checkpoint
             .stdout
             .as_ref()
-            .map_or((0, 0), |stdout| hash_and_steps(stdout.file));
+            .map(|stdout| hash_and_steps(stdout.file))
+            .unwrap_or_default();
         // An in-place task runs in the user's directory and keeps its state there, not in the
         // checkpoint. Read its progress from the saved standard output instead.
         let is_in_place = invocation.template.in_place.is_some();
@@ -111,7 +115,7 @@ impl WrittenFiles {
         }
         let state = files.iter().find(|(file, _)| file.name.as_str() == STATE);
         // Read the step count from the state file's digest, or else from standard output.
-        let steps = state.map_or(printed_steps, |(state, _)| hash_and_steps(state.file).1);
+        let steps = state.map_or(printed_steps, |(state, _)| hash_and_steps(state.file).steps);
         WrittenFiles {
             steps,
             invocation_hash: hash_invocation(invocation),
@@ -130,8 +134,10 @@ impl WrittenFiles {
             let step_hash =
                 mix(self.invocation_hash ^ mix(2 * self.steps + u64::from(self.has_deleted_input)));
             for (file, _) in &mut self.files {
-                let previous_hash =
-                    hash(hash_and_steps(file.file).0, file.name.as_str().as_bytes());
+                let previous_hash = hash(
+                    hash_and_steps(file.file).hash,
+                    file.name.as_str().as_bytes(),
+                );
                 file.file = fake_file(mix(previous_hash ^ step_hash), self.steps);
             }
             self.stdout = mix(self.stdout ^ step_hash);
@@ -143,7 +149,7 @@ impl WrittenFiles {
     pub(super) fn vary_outputs(&mut self, salt: u64) {
         for (file, _) in &mut self.files {
             if may_vary(file) {
-                file.file = fake_file(mix(hash_and_steps(file.file).0 ^ salt), self.steps);
+                file.file = fake_file(mix(hash_and_steps(file.file).hash ^ salt), self.steps);
             }
         }
     }
@@ -273,7 +279,7 @@ fn choose_copied_input(invocation: &Invocation<'_>) -> Option<FileRef> {
         // Other digests are random, so their "step count" is almost surely above 255.
         .min_by_key(|(name, file)| {
             (
-                hash_and_steps(*file).1 > u64::from(u8::MAX),
+                hash_and_steps(*file).steps > u64::from(u8::MAX),
                 name,
                 file.digest,
             )
@@ -286,7 +292,7 @@ fn hash_invocation(invocation: &Invocation<'_>) -> u64 {
     let files = invocation
         .files
         .iter()
-        .map(|(name, file)| hash(hash_and_steps(*file).0, name.as_str().as_bytes()));
+        .map(|(name, file)| hash(hash_and_steps(*file).hash, name.as_str().as_bytes()));
     let variables = invocation
         .template
         .environment
@@ -315,8 +321,17 @@ fn fake_file(value: u64, steps: u64) -> FileRef {
     }
 }
 
+#[derive(Clone, Copy, Debug, Default)]
+struct HashAndSteps {
+    hash: u64,
+    steps: u64,
+}
+
 /// Returns the hash value and the number of steps that `fake_file` stored.
-fn hash_and_steps(file: FileRef) -> (u64, u64) {
+fn hash_and_steps(file: FileRef) -> HashAndSteps {
     let (words, _) = file.digest.0.as_chunks();
-    (u64::from_le_bytes(words[0]), u64::from_le_bytes(words[1]))
+    HashAndSteps {
+        hash: u64::from_le_bytes(words[0]),
+        steps: u64::from_le_bytes(words[1]),
+    }
 }

@@ -64,10 +64,17 @@ pub struct CacheChecker {
     /// predecessors.
     outputs: BTreeMap<(ActorId, TaskKey), BTreeSet<Digest>>,
     /// Outputs that are retained at foremen, and the master that they are retained for.
-    site_outputs: BTreeSet<(ActorId, MasterId, Digest)>,
+    site_outputs: BTreeSet<RetainedOutput>,
     /// The files that a foreman was asked to write to its site's storage, until it answers. Keyed
     /// by `(foreman, parent, request ID)`. If a request arrives twice, its file is listed twice.
     pending_writes: BTreeMap<(ActorId, ActorId, u64), Vec<Digest>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct RetainedOutput {
+    holder: ActorId,
+    master: MasterId,
+    digest: Digest,
 }
 
 #[derive(Debug)]
@@ -146,7 +153,7 @@ impl CacheChecker {
             .flat_map(|(_, files)| files);
         let site_outputs = self.site_outputs.iter();
         let site_outputs =
-            site_outputs.filter_map(|(at, _, digest)| (*at == actor).then_some(digest));
+            site_outputs.filter_map(|output| (output.holder == actor).then_some(&output.digest));
         let actor_writes = self.pending_writes.iter().filter(|(key, _)| key.0 == actor);
         let outputs = outputs.chain(actor_writes.flat_map(|(_, files)| files));
         let actor_restart_files = self.restart_files.iter().filter(|(key, _)| key.0 == actor);
@@ -243,7 +250,7 @@ impl CacheChecker {
             Observation::DiskLost { actor } => {
                 self.unacknowledged_results
                     .retain(|(holder, _), _| holder != actor);
-                self.site_outputs.retain(|(holder, ..)| holder != actor);
+                self.site_outputs.retain(|output| output.holder != *actor);
             }
             Observation::ContentDeleted { actor, digest } => {
                 self.check_deletion(*actor, *digest, findings)
@@ -326,12 +333,20 @@ impl CacheChecker {
                 }
             }
             Ok(SpoolEvent::Kept(master, files)) => {
-                let files = files.iter().map(|file| (actor, master, file.digest));
+                let files = files.iter().map(|file| RetainedOutput {
+                    holder: actor,
+                    master,
+                    digest: file.digest,
+                });
                 self.site_outputs.extend(files);
             }
             Ok(SpoolEvent::Freed(master, files)) => {
                 for digest in files {
-                    self.site_outputs.remove(&(actor, master, digest));
+                    self.site_outputs.remove(&RetainedOutput {
+                        holder: actor,
+                        master,
+                        digest,
+                    });
                 }
             }
             // `frame_received` has already added these results, but a late `Released` record may
@@ -613,8 +628,8 @@ impl CacheChecker {
             findings.add("cache", description, vec![*key]);
         }
         let is_this_file =
-            |(at, _, kept): &&(ActorId, MasterId, Digest)| (*at, *kept) == (actor, digest);
-        if let Some((_, master, _)) = self.site_outputs.iter().find(is_this_file) {
+            |output: &&RetainedOutput| output.holder == actor && output.digest == digest;
+        if let Some(RetainedOutput { master, .. }) = self.site_outputs.iter().find(is_this_file) {
             let description = format!(
                 "actor {} gives {digest:?} up, which stays for {master}",
                 actor.0

@@ -217,10 +217,11 @@ impl FeaturePair {
         let excludes = |exclusion: &&Exclusion, one, other| {
             exclusion.left.contains(&one) && exclusion.right.contains(&other)
         };
+        let Self(first, second) = self;
         EXCLUSIONS
             .iter()
             .find(|exclusion| {
-                excludes(exclusion, self.0, self.1) || excludes(exclusion, self.1, self.0)
+                excludes(exclusion, first, second) || excludes(exclusion, second, first)
             })
             .map(|exclusion| exclusion.reason)
     }

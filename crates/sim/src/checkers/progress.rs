@@ -25,22 +25,36 @@ pub struct ProgressChecker {
 
 #[derive(Debug, Default)]
 struct TaskProgress {
-    /// Each attempt's last known run time, and when it was observed.
-    run_times: BTreeMap<AttemptNo, (Span, Time)>,
+    /// Each attempt's last known run time.
+    run_times: BTreeMap<AttemptNo, ObservedRunTime>,
     /// The times at which the master has leased attempts.
     leased_at: BTreeMap<AttemptNo, Time>,
     /// Attempts that the master has cancelled.
     cancelled: BTreeSet<AttemptNo>,
     /// For each unacknowledged checkpoint, when it reached the master and how much run time it
     /// saved.
-    unacknowledged_checkpoints: BTreeMap<AttemptNo, (Time, Span)>,
-    /// The last checkpoint that the master acknowledged: its attempt, arrival time and run time.
-    acknowledged_checkpoint: Option<(AttemptNo, Time, Span)>,
+    unacknowledged_checkpoints: BTreeMap<AttemptNo, ObservedRunTime>,
+    /// The last checkpoint that the master acknowledged.
+    acknowledged_checkpoint: Option<(AttemptNo, ObservedRunTime)>,
     /// Whether any result has reached the master.
     has_result: bool,
-    /// The attempt that is furthest along according to an inventory, as `(attempt, reporting child,
-    /// time of the report)`.
-    leader: Option<(AttemptNo, ActorId, Time)>,
+    /// The attempt that is furthest along according to an inventory.
+    leader: Option<LeaderReport>,
+}
+
+/// An attempt's run time, as its master knew it at the time `at`.
+#[derive(Clone, Copy, Debug)]
+struct ObservedRunTime {
+    run_time: Span,
+    at: Time,
+}
+
+/// An inventory's report of the attempt that is furthest along.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct LeaderReport {
+    attempt_no: AttemptNo,
+    child: ActorId,
+    at: Time,
 }
 
 impl ProgressChecker {
@@ -116,7 +130,10 @@ impl ProgressChecker {
                     progress
                         .run_times
                         .entry(task.attempt_no)
-                        .or_insert((task.body.saved_time(), queued_at));
+                        .or_insert(ObservedRunTime {
+                            run_time: task.body.saved_time(),
+                            at: queued_at,
+                        });
                     progress
                         .leased_at
                         .entry(task.attempt_no)
@@ -126,21 +143,24 @@ impl ProgressChecker {
             Frame::Ack(ack) => {
                 for (task, attempt_no) in &ack.attempts {
                     let progress = self.progress_mut(ack.master, *task);
-                    if let Some((at, run_time)) =
-                        progress.unacknowledged_checkpoints.remove(attempt_no)
-                    {
-                        progress.acknowledged_checkpoint = Some((*attempt_no, at, run_time));
+                    if let Some(saved) = progress.unacknowledged_checkpoints.remove(attempt_no) {
+                        progress.acknowledged_checkpoint = Some((*attempt_no, saved));
                     }
                 }
             }
             Frame::Cancel(cancel) => {
                 for (task, attempt_no) in &cancel.attempts {
                     let progress = self.progress_mut(cancel.master, *task);
+                    let report = LeaderReport {
+                        attempt_no: *attempt_no,
+                        child,
+                        at: queued_at,
+                    };
                     if progress.cancelled.insert(*attempt_no)
                         && !progress.has_result
                         // The `Cancel` is a reply to the inventory if the master queued it at the
                         // instant at which the inventory arrived.
-                        && progress.leader == Some((*attempt_no, child, queued_at))
+                        && progress.leader == Some(report)
                     {
                         cancelled_leaders.push(AttemptId::new(cancel.master, *task, *attempt_no));
                     }
@@ -158,8 +178,9 @@ impl ProgressChecker {
         let progress = self.progress_mut(master, report.task);
         progress.has_result = true;
         // Ignore the checkpoint if another attempt is further along, because the master does too.
-        let has_other_leader = progress.leader.is_some_and(|(leader, ..)| {
-            leader != report.attempt_no && !progress.cancelled.contains(&leader)
+        let has_other_leader = progress.leader.is_some_and(|leader| {
+            leader.attempt_no != report.attempt_no
+                && !progress.cancelled.contains(&leader.attempt_no)
         });
         if !has_other_leader {
             progress.leader = None;
@@ -168,9 +189,13 @@ impl ProgressChecker {
             .checkpoint()
             .filter(|_| ran.is_interrupted() && !has_other_leader)
         {
-            progress
-                .unacknowledged_checkpoints
-                .insert(report.attempt_no, (now, saved.run_time));
+            progress.unacknowledged_checkpoints.insert(
+                report.attempt_no,
+                ObservedRunTime {
+                    run_time: saved.run_time,
+                    at: now,
+                },
+            );
         }
     }
 
@@ -179,8 +204,8 @@ impl ProgressChecker {
         let progress = self.progress_mut(key.master, key.task);
         // Extrapolate another attempt's run time to now. Add 20% of the elapsed time as a margin,
         // because the master's clock may run 10% fast.
-        let has_less_progress = |(run_time, at): &(Span, Time)| {
-            *run_time + Span(now.since(*at).0 * 12 / 10) < held.run_time
+        let has_less_progress = |known: &ObservedRunTime| {
+            known.run_time + Span(now.since(known.at).0 * 12 / 10) < held.run_time
         };
         let mut others = progress
             .run_times
@@ -191,27 +216,32 @@ impl ProgressChecker {
         // number. A copy of the leader must not replace the leader.
         let is_speculative_copy = progress
             .leader
-            .is_some_and(|(leader, holder, _)| leader == attempt_no && holder != child);
+            .is_some_and(|leader| leader.attempt_no == attempt_no && leader.child != child);
         if !is_speculative_copy
             && others.peek().is_some()
             && others.all(|(_, last_known)| has_less_progress(last_known))
         {
-            progress.leader = Some((attempt_no, child, now));
+            progress.leader = Some(LeaderReport {
+                attempt_no,
+                child,
+                at: now,
+            });
         }
-        let last_known = progress
-            .run_times
-            .entry(attempt_no)
-            .or_insert((held.run_time, now));
-        // Update the `(run time, observed at)` pair if the inventory shows more progress.
-        if last_known.0 + now.since(last_known.1) < held.run_time {
-            *last_known = (held.run_time, now);
+        let observed = ObservedRunTime {
+            run_time: held.run_time,
+            at: now,
+        };
+        let last_known = progress.run_times.entry(attempt_no).or_insert(observed);
+        // Update the run time if the inventory shows more progress.
+        if last_known.run_time + now.since(last_known.at) < held.run_time {
+            *last_known = observed;
         }
     }
 
     /// Checks that the attempt after an interrupted attempt starts from its checkpoint.
     fn check_start(&self, facts: Facts<'_>, run: &SimulatedRun, findings: &mut Findings<'_>) {
         let AttemptId { key, attempt_no } = run.attempt;
-        let Some((progress, (saving_attempt, reported_at, run_time))) = self
+        let Some((progress, (saving_attempt, ObservedRunTime { run_time, at }))) = self
             .tasks
             .get(&key)
             .and_then(|progress| Some((progress, progress.acknowledged_checkpoint?)))
@@ -227,7 +257,7 @@ impl ProgressChecker {
             && progress
                 .leased_at
                 .get(&attempt_no)
-                .is_some_and(|leased| reported_at <= *leased);
+                .is_some_and(|leased| at <= *leased);
         // Require consecutive attempt numbers, because a lease in between may have been sent over a
         // lost link and never observed. The numbering starts again at 1 when the master restarts.
         let is_next = is_next && (attempt_no.n == 1 || saving_attempt.n + 1 == attempt_no.n);

@@ -74,7 +74,7 @@ impl LoggedRun {
                 retried_ms: Some(ms),
             }) => self
                 .submit_times_ms
-                .extend(tasks.iter().map(|retry| (retry.1, ms))),
+                .extend(tasks.iter().map(|(_, retry)| (*retry, ms))),
             // An empty `host` means that the task never ran.
             Ok(Event::TaskEnded(record))
                 if !record.host.is_empty() && record.state != TaskState::Cancelled =>
@@ -262,7 +262,7 @@ impl LoggedRun {
         }));
         let (settings, _) = counts
             .into_iter()
-            .max_by_key(|counted| counted.1)
+            .max_by_key(|(_, count)| *count)
             .unwrap_or_default();
         let policy = &settings.policy;
         assumptions.extend(
@@ -371,9 +371,8 @@ impl LoggedRun {
     ) -> (TaskNames, bool) {
         let (id, work) = (task.record.task, &task.work);
         let has_run = !task.record.host.is_empty();
-        // Declared dependencies are `(first, last)` ranges of task IDs.
-        let ranges = work.after.iter().filter(|range| range.0 <= range.1);
-        let declared = ranges.flat_map(|range| self.tasks.range(range.0..=range.1));
+        let ranges = work.after.iter().filter(|(first, last)| first <= last);
+        let declared = ranges.flat_map(|(first, last)| self.tasks.range(*first..=*last));
         // If the task ran although a predecessor failed, it did not need that task's success.
         let declared = declared.filter(|(predecessor, earlier)| {
             **predecessor < id && !(has_run && earlier.record.state == TaskState::Failed)
@@ -468,12 +467,13 @@ impl LoggedTask {
     }
 }
 
-/// Names a logged `(identifier, size)` pair. The prefix separates the files of different writers.
+/// Names a logged file. The prefix separates the files of different writers.
 fn named_file(writer: Option<TaskId>, file: &LoggedFile) -> NamedFile {
+    let LoggedFile(id, bytes) = *file;
     let prefix = writer.map(|task| format!("{task}.")).unwrap_or_default();
     NamedFile {
-        name: format!("{prefix}{:x}", file.0),
-        bytes: Some(file.1),
+        name: format!("{prefix}{id:x}"),
+        bytes: Some(bytes),
     }
 }
 

@@ -35,7 +35,10 @@ impl Steps {
 
     /// Returns the tasks from the previous step that `task` should wait for.
     pub fn before(&self, task: TaskId) -> &[TaskId] {
-        self.0.range(..=task).next_back().map_or(&[], |step| step.1)
+        self.0
+            .range(..=task)
+            .next_back()
+            .map_or(&[], |(_, tasks)| tasks)
     }
 }
 

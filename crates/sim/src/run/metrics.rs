@@ -96,17 +96,23 @@ struct ActorMetrics {
     master_id: MasterId,
 }
 
-/// Files that attempts needed, and files that were fetched, each as `(count, bytes)`.
+/// Files that attempts needed, and files that were fetched.
 #[derive(Clone, Debug, Default)]
 struct InputCounts {
     /// The inputs of all attempts that started.
-    needed: (u64, u64),
+    needed: FileTotals,
     /// Fetched by workers from their parents.
-    by_workers: (u64, u64),
+    by_workers: FileTotals,
     /// Fetched by workers from foremen.
-    from_foremen: (u64, u64),
+    from_foremen: FileTotals,
     /// Fetched by foremen from their parents.
-    by_foremen: (u64, u64),
+    by_foremen: FileTotals,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct FileTotals {
+    files: u64,
+    bytes: u64,
 }
 
 /// Points of the timeline: a few hundred at most, evenly spread however long the run lasts.
@@ -359,9 +365,9 @@ impl RunMetrics {
         let from_parent = self.traffic.is_above(sender, receiver);
         self.file_traffic
             .file_arrived(digest, bytes, receiver_level, from_parent);
-        let add = |(files, sum): &mut (u64, u64)| {
-            *files += 1;
-            *sum += bytes;
+        let add = |totals: &mut FileTotals| {
+            totals.files += 1;
+            totals.bytes += bytes;
         };
         match (receiver_level, sender_level) {
             (ActorLevel::Worker { .. }, ActorLevel::Foreman) => {
@@ -417,8 +423,8 @@ impl RunMetrics {
 
     fn run_started(&mut self, now: Time, actor: ActorId, run: &SimulatedRun) {
         self.running_attempts += 1;
-        self.inputs.needed.0 += run.inputs.len() as u64;
-        self.inputs.needed.1 += run.inputs.iter().map(|input| input.file.bytes).sum::<u64>();
+        self.inputs.needed.files += run.inputs.len() as u64;
+        self.inputs.needed.bytes += run.inputs.iter().map(|input| input.file.bytes).sum::<u64>();
         let ActorLevel::Worker { pool } = self.level_of(actor) else {
             return;
         };
@@ -527,5 +533,11 @@ impl Observer for RunMetrics {
 /// The run time in seconds above which a task is a straggler, by category.
 type AbortThresholds = BTreeMap<String, f64>;
 
-/// The name and latency distribution of each hop on an attempt's way, such as "lease to worker".
-type HopLatencies = [(&'static str, Quantiles); 4];
+/// The latency distribution of each hop on an attempt's way.
+#[derive(Debug)]
+struct HopLatencies {
+    lease_to_worker: Quantiles,
+    worker_to_start: Quantiles,
+    end_to_user: Quantiles,
+    lease_to_user: Quantiles,
+}

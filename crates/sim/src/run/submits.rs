@@ -235,7 +235,10 @@ impl<'a> SubmitPlan<'a> {
         // Suppose task B reads a file that task A writes. If both are submitted at the same time,
         // or the file stays at a site, B gets a dependency on A's output. Otherwise the user is
         // assumed to have downloaded the file, and uploads it as a plain input of B.
-        let submit_time = |number: usize| self.linked_tasks[&(work.table, number)].1;
+        let submit_time = |number: usize| {
+            let (_, at) = self.linked_tasks[&(work.table, number)];
+            at
+        };
         let writer_to_depend_on = |file: &LinkedFile| {
             file.writer.filter(|writer| {
                 submit_time(*writer) == submit_time(links.number)

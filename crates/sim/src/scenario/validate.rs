@@ -107,13 +107,15 @@ impl Validator<'_, '_> {
             let mut next_indexes: BTreeMap<&str, usize> = BTreeMap::new();
             for (table_kind, group) in namespace {
                 let index = next_indexes.entry(table_kind).or_default();
-                let collides =
-                    |other: &&(&str, u32)| names_collide(other.0, other.1, group.0, group.1);
-                if let Some(other) = seen.iter().find(collides) {
-                    let message = if other.0 == group.0 {
-                        format!("the name `{}` is taken already", group.0)
+                let (name, count) = group;
+                let collides = |(other, other_count): &&(&str, u32)| {
+                    names_collide(other, *other_count, name, count)
+                };
+                if let Some(&(other, _)) = seen.iter().find(collides) {
+                    let message = if other == name {
+                        format!("the name `{name}` is taken already")
                     } else {
-                        format!("one of `{}` may be called `{}` as well", other.0, group.0)
+                        format!("one of `{other}` may be called `{name}` as well")
                     };
                     return Err(self.error_at(table_kind, *index, message));
                 }

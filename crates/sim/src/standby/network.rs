@@ -54,6 +54,13 @@ pub(super) struct Network {
     partitioned_until: BTreeMap<(usize, usize), Time>,
 }
 
+/// The hosts that send and receive a stream.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct StreamEnds {
+    pub from: usize,
+    pub to: usize,
+}
+
 impl Network {
     pub fn open(&mut self, standby: usize, primary: usize) -> LinkId {
         self.links.push(Link {
@@ -65,14 +72,20 @@ impl Network {
     }
 
     /// Returns the source and the destination of a stream.
-    pub fn endpoints(&self, link: LinkId, stream: Stream) -> (usize, usize) {
+    pub fn endpoints(&self, link: LinkId, stream: Stream) -> StreamEnds {
         let Link {
             standby, primary, ..
         } = self.links[link.0 as usize];
         if stream == Stream::ToPrimary {
-            (standby, primary)
+            StreamEnds {
+                from: standby,
+                to: primary,
+            }
         } else {
-            (primary, standby)
+            StreamEnds {
+                from: primary,
+                to: standby,
+            }
         }
     }
 

@@ -15,7 +15,7 @@ use super::disk::{Disk, Role};
 use super::faults::{DIRECTIONS, FAULT_TIME_MAX, FAULTS_END, Fault, FaultPlan, Target};
 use super::history::{Finding, History};
 use super::host::{Host, Process};
-use super::network::{CATALOG, HOSTS, Message, Network, Stream};
+use super::network::{CATALOG, HOSTS, Message, Network, Stream, StreamEnds};
 use super::{BrokenGuarantee, StandbyCounts, StandbyMutant};
 use crate::event_queue::EventQueue;
 
@@ -136,7 +136,7 @@ impl World {
             // If the event is for a paused host, postpone the event until the pause ends.
             let host = match &event {
                 Event::Tick(host) | Event::Answer((host, _), _) => Some(*host),
-                Event::Deliver(link, stream) => Some(self.network.endpoints(*link, *stream).1),
+                Event::Deliver(link, stream) => Some(self.network.endpoints(*link, *stream).to),
                 Event::Call(..) | Event::Fault(_) => None,
             };
             match host
@@ -162,7 +162,7 @@ impl World {
                 self.tick(host)
             }
             Event::Deliver(link, stream) => {
-                let (from, to) = self.network.endpoints(link, stream);
+                let StreamEnds { from, to } = self.network.endpoints(link, stream);
                 let open_at = self.network.partition_end(from, to);
                 if open_at > self.now {
                     self.events.schedule(open_at, Event::Deliver(link, stream));

@@ -289,6 +289,13 @@ impl ReadBatch {
     }
 }
 
+/// An open object, with its file of hash pairs if that file exists.
+struct ObjectWithPairs {
+    contents: File,
+    tree: HashTree,
+    pairs: Option<File>,
+}
+
 impl ContentStore {
     /// Opens a reader for the object's groups in `ranges`, with their proofs.
     ///
@@ -302,16 +309,21 @@ impl ContentStore {
         digest: Digest,
         ranges: &[Range<u64>],
     ) -> Result<PartsReader, ContentError> {
-        let (mut contents, mut tree, mut pairs) = self.open_with_pairs(digest)?;
-        if pairs.is_none() {
+        let mut object = self.open_with_pairs(digest)?;
+        if object.pairs.is_none() {
             let _guard = self.proof_lock.lock();
             // Check again under the lock, because another thread may have computed the pairs or
             // removed a corrupt object.
-            (contents, tree, pairs) = self.open_with_pairs(digest)?;
-            if pairs.is_none() {
-                pairs = Some(self.compute_pairs(&contents, tree)?);
+            object = self.open_with_pairs(digest)?;
+            if object.pairs.is_none() {
+                object.pairs = Some(self.compute_pairs(&object.contents, object.tree)?);
             }
         }
+        let ObjectWithPairs {
+            contents,
+            tree,
+            pairs,
+        } = object;
         let pairs = PairCache {
             file: pairs.ok_or(ContentError::Absent { digest })?,
             start_offset: 0,
@@ -322,10 +334,7 @@ impl ContentStore {
     }
 
     /// Opens an object, and its pairs if they exist.
-    fn open_with_pairs(
-        &self,
-        digest: Digest,
-    ) -> Result<(File, HashTree, Option<File>), ContentError> {
+    fn open_with_pairs(&self, digest: Digest) -> Result<ObjectWithPairs, ContentError> {
         let source = self.open_source(digest)?;
         let bytes = source.stamp.size;
         let tree = HashTree { digest, bytes };
@@ -337,7 +346,11 @@ impl ContentStore {
             Err(ContentError::Disk(error)) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(error),
         };
-        Ok((source.file, tree, pairs))
+        Ok(ObjectWithPairs {
+            contents: source.file,
+            tree,
+            pairs,
+        })
     }
 
     /// Hashes an object and writes its proof file.

@@ -118,7 +118,7 @@ fn merge_groups(groups: &[ChainingValue], pairs: &mut [u8]) -> [ChainingValue; 2
     // groups. A subtree with n groups has n - 1 pairs.
     let left = groups.len().next_power_of_two() / 2;
     let (root_pair, subtree_pairs) = pairs.split_at_mut(PAIR_BYTES);
-    let subtree_pairs = subtree_pairs.split_at_mut((left - 1) * PAIR_BYTES);
+    let (left_pairs, right_pairs) = subtree_pairs.split_at_mut((left - 1) * PAIR_BYTES);
     let subtree_hash = |groups: &[ChainingValue], pairs| match groups {
         [group] => *group,
         _ => {
@@ -127,8 +127,8 @@ fn merge_groups(groups: &[ChainingValue], pairs: &mut [u8]) -> [ChainingValue; 2
         }
     };
     let pair = [
-        subtree_hash(&groups[..left], subtree_pairs.0),
-        subtree_hash(&groups[left..], subtree_pairs.1),
+        subtree_hash(&groups[..left], left_pairs),
+        subtree_hash(&groups[left..], right_pairs),
     ];
     root_pair.copy_from_slice(pair.as_flattened());
     pair

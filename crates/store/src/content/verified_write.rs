@@ -115,10 +115,11 @@ impl VerifiedWriter {
             } => {
                 let pair = bytes.try_into().map(split_pair).ok();
                 let pair = pair.filter(|pair| expected_hash == Some(parent_hash(pair, *is_root)));
-                let pair = pair.ok_or_else(|| self.partial.verification_error())?;
+                let (left_hash, right_hash) =
+                    pair.ok_or_else(|| self.partial.verification_error())?;
                 // `left` and `right` say which subtrees follow. The left hash goes on top.
-                self.expected_hashes.extend(right.then_some(pair.1));
-                self.expected_hashes.extend(left.then_some(pair.0));
+                self.expected_hashes.extend(right.then_some(right_hash));
+                self.expected_hashes.extend(left.then_some(left_hash));
                 let offset = self.partial.tree().pair_offset(*node);
                 Ok(VerifiedItem::Pair(offset.unwrap_or_default()))
             }

@@ -63,11 +63,11 @@ impl Attempts {
             self.leases.reserves.withdraw(journal.state(), task);
         }
         self.leases.send_withdrawals(journal, out);
-        for (foreman, summary, added) in plan.sites {
-            if let Some(site) = self.leases.reserves.sites.get_mut(&foreman) {
-                site.last_plan = summary;
+        for additions in plan.sites {
+            if let Some(site) = self.leases.reserves.sites.get_mut(&additions.foreman) {
+                site.last_plan = additions.summary;
             }
-            self.add_to_reserve(journal, &foreman, &added, out);
+            self.add_to_reserve(journal, &additions.foreman, &additions.tasks, out);
         }
     }
 

@@ -26,13 +26,20 @@ use crate::{DurableState, OpenTask};
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     pub withdrawn: Vec<TaskId>,
-    /// Each foreman with the tasks to add to its reserve.
-    pub sites: Vec<(Peer, SiteSummary, Vec<TaskId>)>,
+    pub sites: Vec<SiteAdditions>,
     /// The number of tasks that the planner examined.
     examined_count: usize,
     /// Whether the plan added as many tasks as one plan may (see `GROWTH_LIMIT_MIN`), so that
     /// another plan must follow.
     is_partial: bool,
+}
+
+/// The tasks to add to one foreman's reserve.
+#[derive(Debug)]
+pub(super) struct SiteAdditions {
+    pub foreman: Peer,
+    pub summary: SiteSummary,
+    pub tasks: Vec<TaskId>,
 }
 
 /// The last plan's estimates for a site, shown in the status.
@@ -184,8 +191,11 @@ impl<'a> Planner<'a> {
             });
             plan.withdrawn = surplus.map(|(task, _)| task).collect();
         }
-        let finish =
-            |site: SitePlan<'_>| (site.foreman.clone(), site.summary(self.leases), site.added);
+        let finish = |site: SitePlan<'_>| SiteAdditions {
+            foreman: site.foreman.clone(),
+            summary: site.summary(self.leases),
+            tasks: site.added,
+        };
         plan.sites = self.sites.into_iter().map(finish).collect();
         plan
     }
@@ -213,13 +223,13 @@ impl<'a> Planner<'a> {
                             .split(' ')
                             .all(|feature| worker.features.contains(feature))
                 });
-            let (worker_slots, pool_slots) = sched.reserve_slots(class, site.child, site.offer);
+            let site_slots = sched.reserve_slots(class, site.child, site.offer);
             let slots = u64::max(
-                if has_features { worker_slots } else { 0 },
+                if has_features { site_slots.workers } else { 0 },
                 if self.pools.refuses(site.link, &needs) {
                     0
                 } else {
-                    pool_slots
+                    site_slots.pools
                 },
             );
             let (measured, span) = (sched.reserve_run_time(class, site.child), site.offer.span);

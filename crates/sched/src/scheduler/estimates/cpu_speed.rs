@@ -21,9 +21,10 @@ pub(in crate::scheduler) struct CpuSpeed {
     /// The logarithm of the factor by which the site is slower, or 0 if the difference is not
     /// statistically significant. `DOUBLING` stands for a factor of two.
     slowdown: i64,
-    /// The total time for which the site has been skipped since its last measurement, and the
-    /// moment up to which that total is counted.
-    skipped_for: (Span, Time),
+    /// The total time for which the site has been skipped since its last measurement.
+    skipped_for: Span,
+    /// The moment up to which `skipped_for` is counted.
+    skipped_until: Time,
     /// The number of queued tasks when the site was last skipped.
     queued_at_last_skip: u64,
     /// The cores and GPUs of each kind of worker that the site has had.
@@ -56,7 +57,7 @@ impl CpuSpeed {
         // The site must be slower by a third of a doubling (about 26%), plus three standard errors.
         let is_significant = ratio.count > 1 && slowdown > DOUBLING / 3 + 3 * standard_error;
         self.slowdown = if is_significant { slowdown } else { 0 };
-        self.skipped_for.0 = Span::ZERO;
+        self.skipped_for = Span::ZERO;
     }
 
     /// Records that the site is skipped until `until`. `turnaround` is how long a task would take
@@ -66,11 +67,9 @@ impl CpuSpeed {
     /// wait), the measurements are reset so that the site is tried again. The reset waits for a new
     /// batch of tasks, because a slow task does most harm at the end of a batch.
     pub fn record_skip(&mut self, now: Time, until: Time, turnaround: Span, queued: u64) {
-        let (skipped_time, counted_until) = self.skipped_for;
-        self.skipped_for = (
-            skipped_time + until.since(now.max(counted_until)),
-            until.max(counted_until),
-        );
+        let (skipped_time, counted_until) = (self.skipped_for, self.skipped_until);
+        self.skipped_for = skipped_time + until.since(now.max(counted_until));
+        self.skipped_until = until.max(counted_until);
         let turnarounds_to_skip =
             (self.run_time_ratio.count as u64 / 2).clamp(1, SKIPPED_TURNAROUNDS_MAX);
         // Assume a new batch if the queue has doubled, or if the last skip ended more than a

@@ -11,11 +11,17 @@ pub(in crate::scheduler) struct LinkRate {
     pub pending_bytes: u64,
     /// The later of the time at which the link became busy, and the end of the last transfer.
     busy_since: Time,
-    /// `(bytes, busy time)` of the finished transfers. Both sums decay, so that recent transfers
-    /// count most.
-    finished: (u64, Span),
-    /// `(bytes, busy time)` of the transfers that were abandoned since a transfer last finished.
-    abandoned: (u64, Span),
+    /// The finished transfers. Both sums decay, so that recent transfers count most.
+    finished: RateSample,
+    /// The transfers that were abandoned since a transfer last finished.
+    abandoned: RateSample,
+}
+
+/// The size of some transfers, and the time for which they kept the link busy.
+#[derive(Clone, Copy, Debug, Default)]
+struct RateSample {
+    bytes: u64,
+    time: Span,
 }
 
 impl LinkRate {
@@ -28,24 +34,24 @@ impl LinkRate {
 
     pub fn finish(&mut self, now: Time, bytes: u64) {
         let new_busy_micros = self.busy_time(now).0;
-        let (old_bytes, Span(old_micros)) = self.finished;
+        let Span(old_micros) = self.finished.time;
         // The old sums decay in proportion to the new busy time, by at most a quarter. For example,
         // adding 10 s to a recorded 100 s shrinks both sums by a tenth. Transfers that end together
         // cause only one decay, because the first of them gets all the new busy time.
         let decay = |sum: u64| sum - scale(sum, new_busy_micros, old_micros).min(sum / 4);
-        self.finished = (
-            decay(old_bytes).saturating_add(bytes),
-            Span(decay(old_micros)) + self.busy_time(now),
-        );
+        self.finished = RateSample {
+            bytes: decay(self.finished.bytes).saturating_add(bytes),
+            time: Span(decay(old_micros)) + self.busy_time(now),
+        };
         self.pending_bytes = self.pending_bytes.saturating_sub(bytes);
-        (self.busy_since, self.abandoned) = (now, Default::default());
+        (self.busy_since, self.abandoned) = (now, RateSample::default());
     }
 
     pub fn abandon(&mut self, now: Time, bytes: u64) {
-        self.abandoned.0 = self.abandoned.0.saturating_add(bytes);
+        self.abandoned.bytes = self.abandoned.bytes.saturating_add(bytes);
         // The link becomes idle, so save the length of this busy period.
         if bytes >= self.pending_bytes {
-            self.abandoned.1 += self.busy_time(now);
+            self.abandoned.time += self.busy_time(now);
         }
         self.pending_bytes = self.pending_bytes.saturating_sub(bytes);
     }
@@ -62,13 +68,13 @@ impl LinkRate {
     /// Whether there is no basis for predicting a transfer of `bytes`: the link has carried too
     /// little data, and has no pending or abandoned transfer.
     pub fn is_untried_for(&self, bytes: u64) -> bool {
-        !self.is_measured_for(bytes) && self.pending_bytes == 0 && self.abandoned.0 == 0
+        !self.is_measured_for(bytes) && self.pending_bytes == 0 && self.abandoned.bytes == 0
     }
 
     /// Whether the link has carried enough data to predict a transfer of `bytes`. Transfers that
     /// are much smaller (1/64 or less) show only the latency, not the bandwidth.
     pub fn is_measured_for(&self, bytes: u64) -> bool {
-        self.finished.0 > bytes / 64
+        self.finished.bytes > bytes / 64
     }
 
     /// Returns the time that the link needs for `bytes`, in files of about `file_bytes`.
@@ -76,10 +82,10 @@ impl LinkRate {
         if bytes == 0 {
             return Span::ZERO;
         }
-        let unfinished_time = self.abandoned.1 + self.busy_time(now);
+        let unfinished_time = self.abandoned.time + self.busy_time(now);
         let unfinished_bytes = self
             .abandoned
-            .0
+            .bytes
             .saturating_add(self.pending_bytes)
             .max(file_bytes);
         // If 1 GB is still not delivered after 10 s, the link is no faster than 0.1 GB/s, whatever
@@ -106,12 +112,12 @@ impl LinkRate {
     }
 
     fn time_at_measured_rate(&self, bytes: u64, file_bytes: u64) -> Span {
-        let (sample_bytes, time) = if self.is_measured_for(file_bytes) {
+        let sample = if self.is_measured_for(file_bytes) {
             self.finished
         } else {
             DEFAULT_RATE
         };
-        Span(scale(time.0, bytes, sample_bytes))
+        Span(scale(sample.time.0, bytes, sample.bytes))
     }
 
     fn busy_time(&self, now: Time) -> Span {
@@ -130,6 +136,9 @@ pub(in crate::scheduler) fn scale(value: u64, numerator: u64, denominator: u64) 
 }
 
 /// The rate that is assumed until a link is measured: 1 Gbit/s.
-const DEFAULT_RATE: (u64, Span) = (125_000_000, Span::secs(1));
+const DEFAULT_RATE: RateSample = RateSample {
+    bytes: 125_000_000,
+    time: Span::secs(1),
+};
 /// Limits estimates to a year, so that their sums cannot overflow.
 const TIME_MAX: Span = Span::secs(365 * 86_400);

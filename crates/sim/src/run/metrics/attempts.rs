@@ -137,8 +137,10 @@ pub(super) struct AttemptMetrics {
     /// Like `run_core_us`, but counts the whole slot of each run.
     pub slot_core_us: u128,
     pub longest_run: Span,
-    /// Sum and sum of squares of the run times of successful results, in seconds.
-    pub run_time_sums: (f64, f64),
+    /// The sum of the run times of successful results, in seconds.
+    pub run_time_sum: f64,
+    /// The sum of the squares of the same run times.
+    pub run_time_squares: f64,
     pub run_times: Quantiles,
     /// How long each step (hop) in the life of an attempt takes, for example from its lease to its
     /// arrival at the worker.
@@ -149,7 +151,6 @@ pub(super) struct AttemptMetrics {
 
 impl AttemptMetrics {
     pub fn new(scenario: &Scenario) -> Self {
-        let hop = |name| (name, Quantiles::new());
         Self {
             open: BTreeMap::new(),
             running: BTreeMap::new(),
@@ -168,14 +169,15 @@ impl AttemptMetrics {
             longest_run: Span::ZERO,
             failed_by_dependency: BTreeSet::new(),
             reserved: BTreeSet::new(),
-            run_time_sums: (0.0, 0.0),
+            run_time_sum: 0.0,
+            run_time_squares: 0.0,
             run_times: Quantiles::new(),
-            hop_latencies: [
-                hop("lease to worker"),
-                hop("worker to start"),
-                hop("end to user"),
-                hop("lease to user"),
-            ],
+            hop_latencies: HopLatencies {
+                lease_to_worker: Quantiles::new(),
+                worker_to_start: Quantiles::new(),
+                end_to_user: Quantiles::new(),
+                lease_to_user: Quantiles::new(),
+            },
             latest_outcome: Time(0),
             first_submit: None,
         }
@@ -273,8 +275,7 @@ impl AttemptMetrics {
             open.worker = Some((worker.0 as u32, deaths));
             open.reached_worker_at = now;
             let waited = now.since(open.leased_at);
-            // Lease to worker.
-            self.hop_latencies[0].1.add(waited);
+            self.hop_latencies.lease_to_worker.add(waited);
         }
     }
 
@@ -302,8 +303,7 @@ impl AttemptMetrics {
                 .filter(|_| !open.has_earlier_run)
                 .map(|submitted| now.since(submitted));
             let start_delay = now.since(open.reached_worker_at);
-            // Worker to start.
-            self.hop_latencies[1].1.add(start_delay);
+            self.hop_latencies.worker_to_start.add(start_delay);
         }
         self.groups.add_start(groups, waited);
     }
@@ -471,19 +471,19 @@ impl AttemptMetrics {
         let wall = ran.measured.wall;
         self.run_times.add(wall);
         let seconds = wall.as_secs_f64();
-        self.run_time_sums.0 += seconds;
-        self.run_time_sums.1 += seconds * seconds;
+        self.run_time_sum += seconds;
+        self.run_time_squares += seconds * seconds;
         let core_us = core_microseconds(open.cores_milli, wall);
         self.success_core_us += core_us;
         if let Some(groups) = open.groups {
             self.groups.add_success(groups, wall, core_us);
         }
         if let Some(ended) = open.ended_at {
-            // End to user.
-            self.hop_latencies[2].1.add(now.since(ended));
+            self.hop_latencies.end_to_user.add(now.since(ended));
         }
-        // Lease to user.
-        self.hop_latencies[3].1.add(now.since(open.leased_at));
+        self.hop_latencies
+            .lease_to_user
+            .add(now.since(open.leased_at));
     }
 
     /// Counts the core time of runs that are still running at the end.

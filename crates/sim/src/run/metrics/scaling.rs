@@ -63,7 +63,7 @@ pub(super) fn measure(scenario: &Scenario, world: &World<RoleMachine, RunMetrics
         *load = load.max(load_of(busy_s));
     }
     // Omit loads below 1%.
-    let notable = load_by_name.into_iter().filter(|load| load.1 >= 0.01);
+    let notable = load_by_name.into_iter().filter(|(_, load)| *load >= 0.01);
     let mut loads = Vec::from_iter(notable.map(|(name, load)| ResourceLoad {
         name: name.to_owned(),
         load,

@@ -8,13 +8,14 @@ use muster_proto::Time;
 use crate::role_machine::RoleMachine;
 use crate::run::RunOptions;
 use crate::run::metrics::groups::Groups;
-use crate::run::metrics::{AbortThresholds, ActorLevel, RunMetrics, core_microseconds};
+use crate::run::metrics::traffic::MasterTraffic;
+use crate::run::metrics::{AbortThresholds, ActorLevel, FileTotals, RunMetrics, core_microseconds};
 use crate::run::report::{
     Bar, CacheReport, CoreDays, DoneTimes, Latency, MastersLoad, MeanAndDeviation, PoolHours,
     PublishedFigure, RunReport,
 };
 use crate::scenario::Scenario;
-use crate::world::World;
+use crate::world::{StateMachineCost, World};
 
 /// Number of bars in the run time histogram.
 const HISTOGRAM_BARS: u64 = 40;
@@ -31,7 +32,7 @@ pub(in crate::run) fn make_report(
     pool_end_times_s: BTreeMap<String, f64>,
     submitted: u64,
 ) -> RunReport {
-    let (master_inputs, master_ns) = masters_cost(&world);
+    let cost = masters_cost(&world);
     let inputs_handled = state_machine_input_count(&world);
     let (events, now) = (world.event_count(), world.now());
     world.observer.attempts.count_running(now);
@@ -39,10 +40,10 @@ pub(in crate::run) fn make_report(
     let mut metrics = world.into_observer();
     metrics.add_point(now);
     let attempts = &metrics.attempts;
-    let (links, (messages, bytes)) = metrics.traffic.reports();
+    let (links, MasterTraffic { messages, bytes }) = metrics.traffic.reports();
     let core_days = core_days(&metrics, now);
 
-    let (sum, squares) = attempts.run_time_sums;
+    let (sum, squares) = (attempts.run_time_sum, attempts.run_time_squares);
     let execution_minutes = mean_and_sd(sum, squares, attempts.succeeded);
     let first_submit = attempts.first_submit.unwrap_or_default();
     let is_complete = attempts.tasks_ended() == submitted;
@@ -81,8 +82,8 @@ pub(in crate::run) fn make_report(
         top: MastersLoad {
             messages,
             bytes,
-            inputs: master_inputs,
-            processing_s: master_ns as f64 / 1e9,
+            inputs: cost.inputs,
+            processing_s: cost.nanoseconds as f64 / 1e9,
         },
         caches: caches(&metrics),
         files: metrics.file_traffic.reports(),
@@ -106,19 +107,23 @@ pub(in crate::run) fn make_report(
 }
 
 /// Returns how many inputs all masters' state machines handled, and how many nanoseconds that took.
-fn masters_cost(world: &World<RoleMachine, RunMetrics>) -> (u64, u64) {
+fn masters_cost(world: &World<RoleMachine, RunMetrics>) -> StateMachineCost {
     let masters = world
         .actors()
         .filter(|actor| world.observer.level_of(*actor) == ActorLevel::Master);
-    masters
-        .map(|actor| world.state_machine_cost(actor))
-        .fold((0, 0), |sum, cost| (sum.0 + cost.0, sum.1 + cost.1))
+    masters.map(|actor| world.state_machine_cost(actor)).fold(
+        StateMachineCost::default(),
+        |sum, cost| StateMachineCost {
+            inputs: sum.inputs + cost.inputs,
+            nanoseconds: sum.nanoseconds + cost.nanoseconds,
+        },
+    )
 }
 
 fn state_machine_input_count(world: &World<RoleMachine, RunMetrics>) -> u64 {
     world
         .actors()
-        .map(|actor| world.state_machine_cost(actor).0)
+        .map(|actor| world.state_machine_cost(actor).inputs)
         .sum()
 }
 
@@ -172,19 +177,19 @@ fn losses(metrics: &RunMetrics) -> BTreeMap<&'static str, u64> {
 /// Returns how often the workers and the foremen found a task's input files in their caches.
 fn caches(metrics: &RunMetrics) -> Vec<CacheReport> {
     let inputs = &metrics.inputs;
-    // `needed` and `fetched` are `(files, bytes)`. A needed file that was not fetched is a hit.
-    let level = |level: &str, needed: (u64, u64), fetched: (u64, u64)| CacheReport {
+    // A needed file that was not fetched is a hit.
+    let level = |level: &str, needed: FileTotals, fetched: FileTotals| CacheReport {
         level: level.to_owned(),
-        hits: needed.0.saturating_sub(fetched.0),
-        misses: fetched.0,
-        hit_bytes: needed.1.saturating_sub(fetched.1),
-        fetched_bytes: fetched.1,
+        hits: needed.files.saturating_sub(fetched.files),
+        misses: fetched.files,
+        hit_bytes: needed.bytes.saturating_sub(fetched.bytes),
+        fetched_bytes: fetched.bytes,
     };
     let mut caches = Vec::new();
-    if inputs.needed.0 > 0 {
+    if inputs.needed.files > 0 {
         caches.push(level("worker", inputs.needed, inputs.by_workers));
     }
-    if inputs.from_foremen.0 > 0 {
+    if inputs.from_foremen.files > 0 {
         caches.push(level("foreman", inputs.from_foremen, inputs.by_foremen));
     }
     caches
@@ -208,8 +213,15 @@ fn done_times(metrics: &RunMetrics) -> DoneTimes {
 }
 
 fn latency(metrics: &RunMetrics) -> Vec<Latency> {
-    let hops = metrics.attempts.hop_latencies.iter();
-    hops.filter(|(_, spans)| spans.count() > 0)
+    let latencies = &metrics.attempts.hop_latencies;
+    let hops = [
+        ("lease to worker", &latencies.lease_to_worker),
+        ("worker to start", &latencies.worker_to_start),
+        ("end to user", &latencies.end_to_user),
+        ("lease to user", &latencies.lease_to_user),
+    ];
+    hops.iter()
+        .filter(|(_, spans)| spans.count() > 0)
         .map(|(hop, spans)| Latency {
             hop: (*hop).to_owned(),
             count: spans.count(),

@@ -28,6 +28,13 @@ pub(super) struct Traffic {
 /// The maximum number of kinds in a scenario. Additional kinds share the last index.
 const KINDS_MAX: usize = 64;
 
+/// The total traffic of all masters.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct MasterTraffic {
+    pub messages: u64,
+    pub bytes: u64,
+}
+
 impl Traffic {
     /// Registers a kind unless it is already known, and returns its index.
     pub fn add_kind(&mut self, name: &str, level: ActorLevel) -> u16 {
@@ -44,11 +51,13 @@ impl Traffic {
     }
 
     pub fn name_of(&self, kind: u16) -> &str {
-        &self.kinds[usize::from(kind)].0
+        let (name, _) = &self.kinds[usize::from(kind)];
+        name
     }
 
     pub fn level_of(&self, kind: u16) -> ActorLevel {
-        self.kinds[usize::from(kind)].1
+        let (_, level) = self.kinds[usize::from(kind)];
+        level
     }
 
     /// Returns whether the kind `upper` is above the kind `lower`, or is the same kind.
@@ -82,10 +91,10 @@ impl Traffic {
         &mut self.pairs[usize::from(a.min(b)) * KINDS_MAX + usize::from(a.max(b))]
     }
 
-    /// Returns the traffic between each pair of kinds, and the masters' total `(messages, bytes)`.
+    /// Returns the traffic between each pair of kinds, and the masters' total.
     /// Traffic with users is excluded.
-    pub fn reports(&self) -> (Vec<LinkReport>, (u64, u64)) {
-        let (mut links, mut master_totals) = (Vec::new(), (0, 0));
+    pub fn reports(&self) -> (Vec<LinkReport>, MasterTraffic) {
+        let (mut links, mut master_totals) = (Vec::new(), MasterTraffic::default());
         for (upper, (upper_name, level)) in self.kinds.iter().enumerate() {
             for (lower, (lower_name, lower_level)) in self.kinds.iter().enumerate().skip(upper) {
                 let pair = &self.pairs[upper * KINDS_MAX + lower];
@@ -96,7 +105,8 @@ impl Traffic {
                     continue;
                 }
                 if *level == ActorLevel::Master {
-                    master_totals = (master_totals.0 + messages, master_totals.1 + bytes);
+                    master_totals.messages += messages;
+                    master_totals.bytes += bytes;
                 }
                 links.push(LinkReport {
                     upper: upper_name.clone(),

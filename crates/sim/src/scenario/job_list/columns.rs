@@ -28,7 +28,8 @@ impl Header {
     /// Finds a column, and records what it is used for.
     pub fn take(&mut self, names: &[&str], meaning: &'static str) -> Column {
         let column = self.find(names)?;
-        self.0[column].1.get_or_insert(meaning);
+        let (_, used_for) = &mut self.0[column];
+        used_for.get_or_insert(meaning);
         Some(column)
     }
 
