@@ -15,8 +15,10 @@ use muster_proto::wire::CloseCode;
 use muster_proto::{Peer, Role};
 use tokio::time::{sleep, timeout};
 
+use crate::Backoff;
 use crate::clock::wall_ms;
 use crate::endpoint::certificate_requests::{ask_any, connect};
+use crate::endpoint::{CloseReason, DialError};
 use crate::identity::requests::{Applicant, issued_ms, trusted_by_token};
 use crate::identity::{Credentials, IdentityError, Token};
 use crate::tasks::BoxFuture;
@@ -226,6 +228,9 @@ fn request_certificate<'a>(
 /// Returns the identity claimed by the process that listens at `address`. The claim is not
 /// verified until the caller opens a link to that process.
 ///
+/// A daemon refuses connections while it shuts down. Such a refusal is retried, so that a daemon
+/// that is restarting is still found.
+///
 /// # Errors
 /// Fails if no process of this federation answers.
 pub async fn peer_at(
@@ -233,10 +238,73 @@ pub async fn peer_at(
     address: SocketAddr,
 ) -> Result<Peer, IdentityError> {
     let applicant = Applicant::of(credentials)?.credentials()?;
-    let link = connect(address, &applicant)
-        .await
-        .map_err(|error| IdentityError::Unreachable(error.to_string()))?;
+    let mut backoff = Backoff::default();
+    let mut dialled = connect(address, &applicant).await;
+    for _ in 0..RESTART_RETRIES {
+        if !dialled.as_ref().is_err_and(may_be_restarting) {
+            break;
+        }
+        sleep(backoff.next_wait()).await;
+        dialled = connect(address, &applicant).await;
+    }
+    let link = dialled.map_err(|error| IdentityError::Unreachable(error.to_string()))?;
     let peer = link.peer().clone();
     link.finish(CloseCode::Done).await;
     Ok(peer)
+}
+
+/// Returns whether a handshake failed in one of the ways that a restart of the peer causes.
+fn may_be_restarting(error: &DialError) -> bool {
+    matches!(
+        error,
+        DialError::Handshake {
+            reason: CloseReason::Failed(_)
+                | CloseReason::Closed(CloseCode::Leaving)
+                | CloseReason::Restarted
+                | CloseReason::Local,
+            ..
+        }
+    )
+}
+
+/// With exponential back-off, five retries cover a shutdown of 1.5 to 3 seconds.
+const RESTART_RETRIES: u32 = 5;
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use quinn::crypto::rustls::QuicServerConfig;
+
+    use super::*;
+    use crate::endpoint::tls::server_config;
+    use crate::identity::Authority;
+
+    #[tokio::test]
+    async fn a_probe_finds_a_master_that_refuses_connections_while_it_restarts() {
+        let master = Peer {
+            role: Role::Master,
+            site: "home".to_owned(),
+            name: "lab".to_owned(),
+        };
+        let credentials = Authority::ephemeral().unwrap().issue(&master).unwrap();
+        let tls = QuicServerConfig::try_from(server_config(&credentials).unwrap()).unwrap();
+        let config = quinn::ServerConfig::with_crypto(Arc::new(tls));
+        let server = quinn::Endpoint::server(config, "127.0.0.1:0".parse().unwrap()).unwrap();
+        let restart = async {
+            server.accept().await.unwrap().refuse();
+            server.accept().await.unwrap().refuse();
+            let mut connections = Vec::new();
+            while let Some(incoming) = server.accept().await {
+                connections.push(incoming.accept());
+            }
+        };
+
+        let found = tokio::select! {
+            found = peer_at(&credentials, server.local_addr().unwrap()) => found,
+            () = restart => panic!("the server has closed"),
+        };
+
+        assert_eq!(found.unwrap(), master);
+    }
 }
