@@ -35,8 +35,8 @@ impl Foreman {
         self.use_free_space(out);
         self.writes.poll_fetches(&mut self.cache, out);
 
-        // 3. Queue the tasks that the site may start while their master is disconnected (that
-        //    master's reserve), and assign ready leases to slots.
+        // 3. Restart lost attempts, queue tasks from reserves, and assign ready leases to slots.
+        //    A reserve holds tasks that the site may start while their master is disconnected.
         self.restart_lost(out);
         self.update_reserves(now, out);
         if self.policy.is_open() && !self.offers.is_stalled() {

@@ -54,7 +54,7 @@ use crate::submit::task_rows::TaskRows;
 use crate::{Client, MasterUse, OutcomeWatch, TaskRange, WatchedOutcomes};
 
 pub use events::{DeliveredTask, RunEvent, RunObserver};
-pub use kept_tasks::KeptTasks;
+pub use kept_tasks::ResumeNotes;
 pub use map_plan::{EarlierRow, MapCall, MapPlan};
 pub(crate) use map_run::MapResult;
 pub use map_run::MapRun;

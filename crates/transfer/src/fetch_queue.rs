@@ -7,8 +7,8 @@
 //!
 //! Small and large files are queued separately, because a task that reads a few kilobytes should
 //! not wait for another task's database. Neither size class may use all of a link's streams. Within
-//! a class, more urgent files are fetched first. Background fetches of large files start only while
-//! no more urgent large file is in progress.
+//! a class, more urgent files are fetched first. Background fetches of large files wait while a
+//! large file of higher urgency is in progress.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -86,7 +86,8 @@ impl OfferedDataArgs {
     /// Returns the offers by name. Also hides rclone's configuration file from tasks.
     ///
     /// # Errors
-    /// Fails if a name is duplicated or unknown, or if rclone cannot read a remote's settings.
+    /// Fails if `--writable-data` or `--remote-data` reuses a name for another location, if
+    /// `--writable-data` names no offer, or if rclone cannot read a remote's settings.
     pub fn offers(&self) -> Result<BTreeMap<String, DataOffer>, InvalidOffer> {
         let offer = |location| DataOffer {
             location,
@@ -97,6 +98,7 @@ impl OfferedDataArgs {
             .iter()
             .cloned()
             .map(|(name, dir)| (name, offer(DataLocation::Directory(dir))));
+        // If `--data` repeats a name, the last directory is used.
         let mut offers = BTreeMap::from_iter(read_only);
         let writable = self
             .writable_data
@@ -114,6 +116,7 @@ impl OfferedDataArgs {
                 return Err(InvalidOffer::SameName(name.clone()));
             }
         }
+        // Mark writable offers last, because `--writable-data NAME` may refer to any offer above.
         for (name, _) in &self.writable_data {
             offers
                 .get_mut(name)

@@ -72,7 +72,7 @@ pub use row_requests::{RowOption, RowRequest};
 pub use spec::{ArgumentOptions, EnsembleSpec};
 pub use task_identities::TaskIdentities;
 pub(crate) use task_identities::short_digest;
-pub use task_versions::TaskVersions;
+pub use task_versions::Fingerprinter;
 
 use argument_names::name_arguments;
 use argument_sources::parse_arguments;

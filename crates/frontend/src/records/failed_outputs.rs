@@ -10,7 +10,7 @@ use muster_proto::text::quantity::counted;
 use super::run_index::RunIndex;
 use super::run_record::{RunEntry, RunRecord, RunStart};
 use crate::FileError;
-use crate::describe::ensemble::{Ensemble, TaskVersions};
+use crate::describe::ensemble::{Ensemble, Fingerprinter};
 use crate::receive::result_places::is_after;
 
 /// An output of a task that has not succeeded.
@@ -39,7 +39,7 @@ pub fn warn_of_failed_outputs(start: &RunStart, ensemble: &Ensemble) -> Option<S
     let overwritten = ensemble.redirected_paths();
     suspects.retain(|_, file| !overwritten.contains(&file.name));
     let mut suspect_inputs = BTreeMap::new();
-    for input in TaskVersions::new(start).input_paths(ensemble) {
+    for input in Fingerprinter::new(start).input_paths(ensemble) {
         let input = start.locate(&input);
         suspect_inputs.extend(
             suspects

@@ -20,9 +20,9 @@ use std::rc::Rc;
 use muster_proto::Digest;
 use muster_proto::earlier_work::EarlierTask;
 
-use super::{KeptTasks, RunPlan};
+use super::{ResumeNotes, RunPlan};
 use crate::describe::command_files::with_directories;
-use crate::describe::ensemble::{Ensemble, TaskVersions};
+use crate::describe::ensemble::{Ensemble, Fingerprinter};
 use crate::receive::result_places::{FileTime, is_after};
 use crate::records::earlier_runs::{EarlierRuns, Submitted, Write};
 use crate::records::fingerprint::{
@@ -34,7 +34,7 @@ use crate::records::run_record::{RunStart, TaskEntry, truncate_digest};
 /// The comparison for one resume.
 pub(super) struct Comparison<'a> {
     /// What to tell the user about the comparison, such as the files whose role is unclear.
-    pub findings: KeptTasks,
+    pub findings: ResumeNotes,
     ensemble: &'a Ensemble,
     start: &'a RunStart,
     earlier: &'a EarlierRuns,
@@ -47,7 +47,7 @@ pub(super) struct Comparison<'a> {
     /// written any file that is newer.
     unfinished_since: Option<FileTime>,
     /// Reads the current fingerprints of the tasks' files.
-    versions: TaskVersions,
+    versions: Fingerprinter,
     /// Checks records of release 0.4, which have one digest for all inputs and no fingerprints.
     old_versions: OldVersions,
     /// The current state of the files that all tasks share.
@@ -87,8 +87,11 @@ impl<'a> Comparison<'a> {
         earlier: &'a EarlierRuns,
         identities: HashSet<u64>,
     ) -> Comparison<'a> {
-        let (ensemble, start, mut versions) =
-            (&*plan.ensemble, &plan.start, TaskVersions::new(&plan.start));
+        let (ensemble, start, mut versions) = (
+            &*plan.ensemble,
+            &plan.start,
+            Fingerprinter::new(&plan.start),
+        );
         let mut shared = if identities.is_empty() {
             FileSet::default()
         } else {
@@ -100,7 +103,7 @@ impl<'a> Comparison<'a> {
             (0..earlier.runs.len()).filter(|run| earlier.runs[*run].start.command == start.command);
         let starts = earlier.runs.iter().map(|run| &run.start).chain([start]);
         Comparison {
-            findings: KeptTasks::default(),
+            findings: ResumeNotes::default(),
             related_runs: histories()
                 .flat_map(|task| task.runs.iter().copied())
                 .chain(command_runs)
@@ -139,7 +142,8 @@ impl<'a> Comparison<'a> {
             outcome: Some(outcome),
         };
         let (mut state, mut edited) = (EarlierTask::Succeeded, Vec::new());
-        // An undeclared file to which a command's only task appends is a log, and is not checked.
+        // Logs are not checked. In a run with only one task, the target of `>>` counts as a log
+        // unless it is a declared output.
         let is_log = |path: &str| {
             self.redirects(position, ">>", path)
                 && self.start.is_single

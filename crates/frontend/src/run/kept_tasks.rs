@@ -17,7 +17,7 @@ use crate::records::dirs;
 
 /// What the user has to know about the tasks that a resume does not run.
 #[derive(Clone, Debug, Default)]
-pub struct KeptTasks {
+pub struct ResumeNotes {
     /// Number of kept tasks that had failed.
     pub failed: u64,
     /// Number of successful tasks that read an older version of an input.
@@ -52,7 +52,7 @@ pub struct KeptTasks {
     pub warnings: Vec<String>,
 }
 
-impl KeptTasks {
+impl ResumeNotes {
     /// Returns a suffix for the summary line, such as `; 3 kept tasks ran before config.ini
     /// changed`. Covers only the files in `unnamed`, and is empty if none changed after the run.
     pub fn describe_older_tasks(&self) -> String {

@@ -16,7 +16,7 @@ use muster_proto::text::shell::quote_line;
 
 use crate::FileError;
 use crate::describe::arguments::PlaceholderText;
-use crate::describe::ensemble::{Ensemble, TaskIdentities, TaskVersions, short_digest};
+use crate::describe::ensemble::{Ensemble, Fingerprinter, TaskIdentities, short_digest};
 use crate::records::fingerprint::FileSet;
 use crate::records::recorded_tasks::RecordedRun;
 use crate::records::run_record::{PlannedTask, RecordWriter, RunEntry, RunStart};
@@ -31,7 +31,7 @@ pub(crate) struct PlanRecorder {
     part: RunPart,
     /// Computes each task's identity, a digest by which later runs recognise the task.
     identities: TaskIdentities,
-    fingerprinter: TaskVersions,
+    fingerprinter: Fingerprinter,
     output_dir: PlaceholderText,
     /// The files that all tasks share, until they are recorded.
     shared: Option<FileSet>,
@@ -66,7 +66,7 @@ impl PlanRecorder {
             writer: RecordWriter::reopen(&state, part.run)?,
             part,
             identities,
-            fingerprinter: TaskVersions::new(start),
+            fingerprinter: Fingerprinter::new(start),
             output_dir,
             shared: None,
             recorded_directories: HashSet::new(),

@@ -23,7 +23,7 @@ use super::final_scan::read_scanned_runs;
 use super::plan_recorder::{options_of, recorded_command};
 use super::stored_outputs::{CheckedOutputs, check_outputs};
 use super::unnamed_files::KeptCounts;
-use super::{KeptTasks, RunPlan, UnnamedChanges};
+use super::{ResumeNotes, RunPlan, UnnamedChanges};
 use crate::describe::ensemble::TaskIdentities;
 use crate::receive::overlaps::find_overlapped;
 use crate::records::earlier_runs::{EarlierRun, EarlierRuns, Submitted, TaskHistory};
@@ -357,7 +357,7 @@ impl Resume {
         mut self,
         plan: &mut RunPlan,
         logged: &LoggedEnds,
-    ) -> Result<KeptTasks, CommandError> {
+    ) -> Result<ResumeNotes, CommandError> {
         let mut decision = Decision {
             comparison: Comparison::new(
                 plan,

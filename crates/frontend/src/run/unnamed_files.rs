@@ -17,7 +17,7 @@ use muster_proto::diagnostic::CommandError;
 use super::RunPlan;
 use crate::FileError;
 use crate::describe::command_files::with_directories;
-use crate::describe::ensemble::TaskVersions;
+use crate::describe::ensemble::Fingerprinter;
 use crate::receive::result_places::{FileTime, is_after};
 use crate::records::earlier_runs::{EarlierRun, EarlierRuns};
 use crate::records::fingerprint::{FileSet, Listing, MISSING, UNCOMPARED};
@@ -152,7 +152,7 @@ impl<'a> Search<'a> {
                     task.open.is_some() && search.related_runs.contains(&last.run);
             }
         }
-        let current = TaskVersions::new(&plan.start).input_paths(&plan.ensemble);
+        let current = Fingerprinter::new(&plan.start).input_paths(&plan.ensemble);
         search.named.extend(
             current
                 .iter()

@@ -92,21 +92,21 @@ pub(crate) async fn submit_ensemble(
         ..InputBudget::default()
     });
     let recorder = options.recorder.clone();
-    let prepare = |files, rows| prepare(ensemble, recorder.clone(), files, rows);
+    let start_preparing = |files, rows| prepare(ensemble, recorder.clone(), files, rows);
     let mut submitter = RowSubmitter::new(client, ensemble, &template.value, options);
     let mut rows = 0..ensemble
         .unsubmitted_count()
         .min(FIRST_PART_ROWS.min(part_rows_max));
     let clock = Clock::start();
     let mut template_sent_at = clock.now();
-    let mut prepare_task = prepare(input_files, rows.clone());
+    let mut preparation = start_preparing(input_files, rows.clone());
     while !rows.is_empty() {
         let window_opened = async { window_end.wait_for(|end| rows.start < *end).await.is_ok() };
         if run_unless_stopped(&mut stop, window_opened).await != Some(true) {
             return Ok(());
         }
         let Some((prepared, files)) =
-            run_unless_stopped(&mut stop, join_blocking(prepare_task)).await
+            run_unless_stopped(&mut stop, join_blocking(preparation)).await
         else {
             return Ok(());
         };
@@ -117,18 +117,18 @@ pub(crate) async fn submit_ensemble(
                 .unsubmitted_count()
                 .min(rows.end.saturating_add(rows_max));
         // The next part is prepared while this one is sent.
-        prepare_task = prepare(files, next.clone());
+        preparation = start_preparing(files, next.clone());
         let Some(send_result) = run_unless_stopped(&mut stop, sender.send(&prepared)).await else {
             return Ok(());
         };
         // A file changed during its upload. Copy the file, and prepare this part again.
         if let Some(changed_path) = send_result? {
-            let (next_part, files) = join_blocking(prepare_task).await;
+            let (next_part, files) = join_blocking(preparation).await;
             if let Ok(next_part) = next_part {
                 sender.add(&next_part);
             }
             let files = copy_changed(files, changed_path).await?;
-            prepare_task = prepare(files, rows.clone());
+            preparation = start_preparing(files, rows.clone());
             continue;
         }
         if clock.now().since(template_sent_at) > TEMPLATE_CHECK_INTERVAL {

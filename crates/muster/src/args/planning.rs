@@ -11,7 +11,7 @@ use muster_frontend::Client;
 use muster_frontend::describe::ensemble::{EnsembleSpec, InputFiles, TaskDependency};
 use muster_frontend::records::failed_outputs::warn_of_failed_outputs;
 use muster_frontend::records::recorded_tasks::RecordedTasks;
-use muster_frontend::run::{KeptTasks, LoggedEnds, Resume, RunPlan, UnfinishedRun};
+use muster_frontend::run::{LoggedEnds, Resume, ResumeNotes, RunPlan, UnfinishedRun};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::earlier_work::Resumed;
 use muster_proto::task_set::TaskSet;
@@ -127,7 +127,7 @@ impl PlanningArgs {
         master: &MasterAddressArgs,
         after: &AfterArgs,
         logged: &LoggedEnds,
-    ) -> Result<KeptTasks, CommandError> {
+    ) -> Result<ResumeNotes, CommandError> {
         if let Some(replay) = &self.replay {
             replay.run.apply_to(plan)?;
             plan.ensemble_mut()
@@ -135,7 +135,7 @@ impl PlanningArgs {
         }
         print_warnings(warn_of_failed_outputs(&plan.start, &plan.ensemble));
         let kept_tasks = match self.tasks_to_skip() {
-            Resumed::Nothing => KeptTasks::default(),
+            Resumed::Nothing => ResumeNotes::default(),
             Resumed::Ended | Resumed::Succeeded | Resumed::Unchanged => {
                 self.load_resume_state(plan, master)?.decide(plan, logged)?
             }

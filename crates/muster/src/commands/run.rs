@@ -29,7 +29,7 @@ use muster_frontend::receive::overlaps::report_overlaps;
 use muster_frontend::records::dirs;
 use muster_frontend::records::left_results::note_job_log;
 use muster_frontend::records::run_record::RunStart;
-use muster_frontend::run::{KeptTasks, Run, RunPlan, RunPolicy, table_digest};
+use muster_frontend::run::{ResumeNotes, Run, RunPlan, RunPolicy, table_digest};
 use muster_frontend::{Client, MasterUse};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::task::InPlace;
@@ -212,7 +212,7 @@ async fn execute(
     args: &RunArgs,
     mut plan: RunPlan,
     job_log: &JobLogPath,
-    kept_tasks: &KeptTasks,
+    kept_tasks: &ResumeNotes,
 ) -> Result<ExitCode, CommandError> {
     let (clock, mut interrupt) = (Clock::start(), Interrupt::listen()?);
     let log = job_log.open(args.planning.tasks_to_skip())?;

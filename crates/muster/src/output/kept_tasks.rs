@@ -1,6 +1,6 @@
 //! Reports the *kept* tasks: `--resume` keeps their earlier results instead of running them again.
 
-use muster_frontend::run::KeptTasks;
+use muster_frontend::run::ResumeNotes;
 use muster_proto::diagnostic::ExitCode;
 use muster_proto::text::quantity::counted;
 
@@ -10,7 +10,7 @@ use super::print_warnings;
 ///
 /// Success becomes failure in two cases: a kept task had failed in the earlier run, or its output
 /// was stored at a site and cannot be restored (`has_blocked_output`).
-pub fn report_kept(kept: &KeptTasks, exit: ExitCode) -> ExitCode {
+pub fn report_kept(kept: &ResumeNotes, exit: ExitCode) -> ExitCode {
     print_warnings(kept.warnings());
     if kept.unrepeated > 0 {
         eprintln!(
@@ -34,7 +34,7 @@ pub fn report_kept(kept: &KeptTasks, exit: ExitCode) -> ExitCode {
 
 /// Reports that a resume has nothing to run. Says "all tasks are done" only if there are no
 /// warnings.
-pub fn report_nothing_to_run(kept: &KeptTasks) {
+pub fn report_nothing_to_run(kept: &ResumeNotes) {
     if kept.failed == 0 {
         let summary = if kept.warnings().is_empty() {
             "all tasks are done"

@@ -112,8 +112,9 @@ pub fn restore_backup<E: From<IdentityError>>(
 ) -> Result<BackupSummary, E> {
     let backup = Backup::parse(text)?;
     let restored = Authority::parse(&backup.key).map_err(IdentityError::Unusable)?;
-    let trust_list = backup.trust.as_deref().and_then(trusted_keys::parse);
-    trust_list.map(|trust_list| restored.trusted.learn(&trust_list));
+    if let Some(trust_list) = backup.trust.as_deref().and_then(trusted_keys::parse) {
+        restored.trusted.learn(&trust_list);
+    }
     let existing = key_files::read(&dir.join(KEY_FILE)).ok().flatten();
     let existing = existing.and_then(|text| Authority::parse(&text).ok());
     if existing.is_some_and(|authority| authority.federation != restored.federation)
@@ -121,8 +122,11 @@ pub fn restore_backup<E: From<IdentityError>>(
     {
         // Do not move the existing keys for a backup that `write_into` will reject as `Outdated`.
         // A backup is outdated if `dir` has a newer trust list that names a later authority.
-        trusted_keys::load(dir).map(|trust_list| restored.trusted.learn(&trust_list));
-        if restored.trusted.authority() == restored.certificate {
+        if let Some(local_trust_list) = trusted_keys::load(dir) {
+            restored.trusted.learn(&local_trust_list);
+        }
+        let is_outdated = restored.trusted.authority() != restored.certificate;
+        if !is_outdated {
             set_aside()?;
         }
     }

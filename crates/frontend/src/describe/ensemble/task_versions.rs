@@ -31,7 +31,7 @@ use crate::records::run_record::{RunStart, text_of};
 
 /// Fingerprints the inputs of a run's tasks, reading each file once.
 #[derive(Debug)]
-pub struct TaskVersions {
+pub struct Fingerprinter {
     /// The listings of the input directories read so far.
     pub directories: Directories,
     start: RunStart,
@@ -44,10 +44,10 @@ pub struct TaskVersions {
 /// Maps each input's name to its path and to whether it is uploaded.
 pub(crate) type Sources = BTreeMap<String, (String, bool)>;
 
-impl TaskVersions {
+impl Fingerprinter {
     /// Creates a fingerprinter for the run that `start` describes.
-    pub fn new(start: &RunStart) -> TaskVersions {
-        TaskVersions {
+    pub fn new(start: &RunStart) -> Fingerprinter {
+        Fingerprinter {
             directories: Directories::new(),
             start: start.clone(),
             files: CommandFiles::new(LocalEntries::of_current_dir(), Syntax::CommandLine),
@@ -119,7 +119,7 @@ impl TaskVersions {
         }
     }
 
-    /// Like [`TaskVersions::read`], but leaves the fingerprints zero.
+    /// Like [`Fingerprinter::read`], but leaves the fingerprints zero.
     fn find(&self, ensemble: &Ensemble, position: Option<u64>) -> FileSet {
         let row = ensemble.row_at(position);
         let mut file_set = FileSet::default();

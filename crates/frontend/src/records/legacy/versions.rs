@@ -7,7 +7,7 @@ use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt as _;
 
 use crate::describe::directory_entries::entries_below;
-use crate::describe::ensemble::{Ensemble, TaskVersions, short_digest};
+use crate::describe::ensemble::{Ensemble, Fingerprinter, short_digest};
 use crate::describe::sandbox_path::local_path;
 use crate::records::fingerprint::{CONTENTS_BYTES_MAX, Touch, TouchedFile, UNCOMPARED};
 use crate::records::run_record::{RunStart, TaskEntry};
@@ -48,7 +48,7 @@ impl OldVersions {
     /// inputs. Files that the task wrote are left out of the sum.
     pub fn is_current(
         &mut self,
-        versions: &TaskVersions,
+        versions: &Fingerprinter,
         ensemble: &Ensemble,
         position: u64,
         entry: &TaskEntry,

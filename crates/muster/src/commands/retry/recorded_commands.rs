@@ -77,7 +77,8 @@ impl RetryCommand for RecordedCommands<'_> {
         let args: SubmitArgs = match (submit.is_run, reading) {
             (false, _) => parse_arguments(&submit.arguments)?,
             (true, Reading::Files) => (self.parse_run)(&submit.arguments)?,
-            // Skip a `muster run`, because only `retry --run` or a resume resubmits its tasks.
+            // A plain `muster retry` submits no new tasks for a `muster run`. That takes
+            // `retry --run` or `--resume`.
             (true, Reading::Tasks { .. }) => return Ok(None),
         };
         let (_marker, in_place) = args.tasks.mark_directory(MarkerLifetime::Queue)?.unzip();
@@ -107,7 +108,9 @@ impl RetryCommand for RecordedCommands<'_> {
         plan.start.context = Some(context);
         // `muster run` always has an output directory (`result_paths[0]`), because it defaults to
         // `.`. That default does not count as a directory that the user chose.
-        plan.has_output_dir &= !submit.is_run || spec.result_paths[0] != ".";
+        if submit.is_run && spec.result_paths[0] == "." {
+            plan.has_output_dir = false;
+        }
         Ok(Some(plan))
     }
 
