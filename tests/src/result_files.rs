@@ -115,6 +115,26 @@ fn symlink_to_a_non_output_directory_is_copied() {
 }
 
 #[test]
+fn chains_of_symlinks_within_an_output_stay_links() {
+    let fixture = Fixture::new();
+    // Each link sorts before the link that it leads through.
+    let script = sh(
+        "mkdir -p out/v1; cd out; echo 1 > v1/f; ln -s v1 latest; ln -s latest best; \
+         ln -s latest/f file; ln -s v1/f x.so.1; ln -s x.so.1 x.so; ln -s cycle cycle",
+    );
+    let result = fixture
+        .run(format!("run --output out -- {script}"), SOON)
+        .ended_with(0);
+    for name in ["out/best", "out/file", "out/x.so"] {
+        assert!(fixture.work().join(name).is_symlink(), "{name}: {result:?}");
+    }
+    for name in ["out/best/f", "out/file", "out/x.so"] {
+        assert_eq!(fixture.read(name), "1\n");
+    }
+    assert!(result.stderr.contains("out/cycle"), "{result:?}");
+}
+
+#[test]
 fn a_step_that_reads_the_output_of_a_failed_task_is_warned() {
     let fixture = Fixture::new();
     let warns = |line: &str, exit_status: i32| {

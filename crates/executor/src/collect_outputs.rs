@@ -7,7 +7,9 @@
 //! not collected.
 
 mod for_later_runs;
+mod link_chains;
 mod linked_directory;
+mod links;
 mod undeclared_files;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
@@ -578,82 +580,6 @@ impl Collector<'_> {
     ) -> ReturnedFile {
         let attributes = self.attributes_of(stat);
         ReturnedFile::new(name.clone(), file, output.location).with_attributes(attributes)
-    }
-
-    /// Collects the symbolic links that were found. A link is kept as a link if the user gets or
-    /// already has its target. Any other link within the sandbox is replaced by a copy.
-    fn collect_links(&mut self) -> Result<(), ExitReason> {
-        for link in std::mem::take(&mut self.links) {
-            if self.collected_names.contains(&link.name) {
-                continue;
-            }
-            if self.leads_to_unreturned_directory(&link) {
-                self.copy_linked_directory(&link)?;
-                continue;
-            }
-            match self.collect_link(&link) {
-                Ok(Ok(())) => {
-                    self.collected_names.insert(link.name);
-                }
-                Ok(Err(reason)) if link.is_declared_by_name => {
-                    self.record_missing(link.name.as_str(), reason, &link.output)?;
-                }
-                Ok(Err(_)) => {
-                    self.dropped.push(DroppedFile::special(link.name));
-                }
-                Err(error) if error.kind() == io::ErrorKind::FileTooLarge => {
-                    return Err(ExitReason::TooMuchOutput);
-                }
-                Err(error) => return Err(store_failure(link.name.as_str(), &error)),
-            }
-        }
-        Ok(())
-    }
-
-    fn collect_link(&mut self, link: &FoundLink) -> io::Result<Result<(), MissingReason>> {
-        let work = self.sources.work;
-        let name = link.name.as_bytes();
-        let target = rustix::fs::readlinkat(work, &*name, Vec::new())?;
-        let stat = rustix::fs::statat(work, &*name, AtFlags::SYMLINK_NOFOLLOW)?;
-        let attributes = self.attributes_of(&stat);
-        let target_name = resolve_name(&name, target.as_bytes());
-        let user_has_file = |name: &RelPath| {
-            self.collected_names.contains(name)
-                || (!link.is_declared_by_name && self.sources.staged.contains(&name.as_bytes()))
-        };
-        if target_name.as_ref().is_some_and(user_has_file) {
-            self.pack.add_link(&name, target.as_bytes(), attributes)?;
-            return Ok(Ok(()));
-        }
-        let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
-        let resolve_flags =
-            ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS | ResolveFlags::NO_XDEV;
-        let Ok(file) = open_within(work, &*name, flags, resolve_flags) else {
-            return Ok(Err(MissingReason::Link));
-        };
-        let stat = rustix::fs::fstat(&file)?;
-        let kind = FileType::from_raw_mode(stat.st_mode);
-        if kind == FileType::Directory && !link.is_declared_by_name {
-            self.pack.add_link(&name, target.as_bytes(), attributes)?;
-            return Ok(Ok(()));
-        }
-        if kind != FileType::RegularFile {
-            return Ok(Err(MissingReason::Link));
-        }
-        if stat.st_size as u64 > self.bytes_left || self.listed_count() >= FILES_PER_TASK_MAX {
-            return Err(io::ErrorKind::FileTooLarge.into());
-        }
-        self.bytes_left -= stat.st_size as u64;
-        let path = format!("/proc/self/fd/{}", file.as_raw_fd());
-        let imported = self.sources.store.import(path.as_ref());
-        let (digest, bytes) = imported.map_err(io::Error::from)?;
-        self.outputs.push(self.to_returned_file(
-            &link.name,
-            FileRef { digest, bytes },
-            &stat,
-            &link.output,
-        ));
-        Ok(Ok(()))
     }
 
     /// Returns the attributes of an output. If the file has the default permissions for the task's

@@ -24,7 +24,11 @@ use crate::open_within::open_within;
 impl Collector<'_> {
     /// Returns whether a symbolic link points to a directory that contains no input or output.
     /// Always returns false for a link that the user declared as an output by its exact name.
-    pub(super) fn leads_to_unreturned_directory(&self, link: &FoundLink) -> bool {
+    pub(super) fn leads_to_unreturned_directory(
+        &self,
+        link: &FoundLink,
+        final_target: Option<&RelPath>,
+    ) -> bool {
         let is_directory = |(_, stat): (OwnedFd, Stat)| file_type(&stat) == FileType::Directory;
         if link.is_declared_by_name
             || !self
@@ -41,10 +45,13 @@ impl Collector<'_> {
         else {
             return false;
         };
-        let prefix = format!("{target}/");
-        let mut returned_names = self.collected_names.iter().chain([&link.name]);
-        !self.sources.staged.contains(&target.as_bytes())
-            && !returned_names.any(|name| *name == target || name.as_str().starts_with(&prefix))
+        let is_returned = |target: &RelPath| {
+            let prefix = format!("{target}/");
+            let mut returned_names = self.collected_names.iter().chain([&link.name]);
+            self.sources.staged.contains(&target.as_bytes())
+                || returned_names.any(|name| name == target || name.as_str().starts_with(&prefix))
+        };
+        !is_returned(&target) && !final_target.is_some_and(is_returned)
     }
 
     /// Adds the linked directory's contents to the output archive, under the link's name.
