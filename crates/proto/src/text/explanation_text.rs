@@ -225,7 +225,9 @@ pub fn describe_loss(loss: Loss) -> &'static str {
     match loss {
         Loss::Evicted | Loss::Returned => "the worker left, or it or its site returned the task",
         Loss::LinkLost => "the link to the worker or site was down for too long",
-        Loss::Forgotten => "the worker or foreman was restarted",
+        Loss::Forgotten => {
+            "the worker or foreman no longer had the task, after a restart or a lost connection"
+        }
         Loss::FastAbort => "the task ran much longer than others of its category (--fast-abort)",
         Loss::WorkerFault => {
             "a helper process of the worker died, or its host allowed no more processes (ulimit -u) or memory"
