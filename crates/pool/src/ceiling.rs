@@ -30,7 +30,8 @@ impl Pool {
         ))
     }
 
-    /// Returns the number of jobs that the pool may have now.
+    /// Returns the number of jobs that the pool may have now: the user's maximum (`max_jobs`), or
+    /// the ceiling if that is lower.
     pub(crate) fn jobs_max(&self, now: WallMs, definition: &Definition) -> usize {
         let ceiling = self.ceiling.as_ref();
         // Once the back-off has ended, allow one job beyond the ceiling to test the limit.
@@ -55,14 +56,14 @@ impl Pool {
         available.max((!self.jobs.is_empty()).into())
     }
 
-    /// Returns the size that the pool may reach with at most `jobs_max` jobs.
-    pub fn limit(&self, definition: &Definition, jobs_max: u32) -> muster_proto::wire::PoolLimit {
+    /// Returns the size that the pool may reach if the site allows it `jobs_left` jobs.
+    pub fn limit(&self, definition: &Definition, jobs_left: u32) -> muster_proto::wire::PoolLimit {
         let ceiling_jobs = self
             .ceiling
             .as_ref()
             .map_or(usize::MAX, |ceiling| ceiling.jobs);
         let jobs = u32::try_from(definition.max_jobs().min(ceiling_jobs))
-            .map_or(jobs_max, |jobs| jobs.min(jobs_max));
+            .map_or(jobs_left, |jobs| jobs.min(jobs_left));
         muster_proto::wire::PoolLimit {
             workers: jobs * definition.workers_per_job(),
             cores_milli: definition.cores_milli,

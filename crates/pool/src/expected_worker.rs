@@ -34,17 +34,16 @@ pub(crate) struct ExpectedWorker {
 }
 
 impl Pool {
-    /// Records what connected workers offer. `samples` pairs each job name with its worker's
-    /// limits.
+    /// Records what connected workers offer. `offers` pairs each job name with its worker's limits.
     pub fn record_samples(
         &mut self,
         now: WallMs,
         definition: &Definition,
-        samples: &[(String, WorkerLimits)],
+        offers: &[(String, WorkerLimits)],
     ) {
         self.samples
             .retain(|sample| now.saturating_sub(sample.at_ms) < SAMPLE_TTL_MS);
-        for (name, limits) in samples {
+        for (name, limits) in offers {
             let Some(number) = definition.job_number(name) else {
                 continue;
             };
@@ -82,10 +81,11 @@ impl Pool {
             if definition.system.has_whole_hosts() {
                 // A worker does not offer GPUs that another worker on its host has claimed. The
                 // largest count seen so far is therefore the best estimate for the host.
-                let known = same_host
+                let earlier_gpu_counts = same_host
                     .iter()
                     .map(|index| self.samples[*index].limits.shape.gpus);
-                sample.limits.shape.gpus = known.fold(sample.limits.shape.gpus, u32::max);
+                sample.limits.shape.gpus =
+                    earlier_gpu_counts.fold(sample.limits.shape.gpus, u32::max);
             }
             if same_host.len() >= samples_max {
                 self.samples.remove(same_host[0]);

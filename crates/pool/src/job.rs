@@ -223,8 +223,8 @@ impl Job {
         self.state != JobState::Running
     }
 
-    /// Accounts for the time up to `now`. `busy_permille` is the worker's utilisation in thousandths, or
-    /// `None` if it is disconnected.
+    /// Accounts for the time up to `now`. `busy_permille` is the worker's utilisation in
+    /// thousandths, or `None` if it is disconnected.
     pub(crate) fn record_elapsed(&mut self, now: WallMs, busy_permille: Option<u64>) {
         let accounted_until = self.submitted_ms + self.time.total;
         let elapsed_ms = now.saturating_sub(accounted_until);
@@ -284,8 +284,8 @@ impl Job {
         cost
     }
 
-    /// Returns the cost that the batch system has charged but [`Job::take_new_cost`] has not counted,
-    /// for example for a prolog.
+    /// Returns the cost that the batch system has charged but [`Job::take_new_cost`] has not
+    /// counted, for example for a prolog.
     pub(crate) fn take_uncounted_cost(
         &mut self,
         now: WallMs,

@@ -131,9 +131,9 @@ impl Pool {
     fn update_listed_job(&mut self, now: WallMs, number: u64, listed: ListedJob) {
         if !self.jobs.contains_key(&number) {
             // The job was wrongly considered ended or rejected, so track it again.
-            let previous = self.ended.iter().position(|ended| ended.number == number);
-            let previous = previous.and_then(|index| self.ended.remove(index));
-            let job = previous.map_or_else(
+            let index = self.ended.iter().position(|ended| ended.number == number);
+            let ended = index.and_then(|index| self.ended.remove(index));
+            let job = ended.map_or_else(
                 || Job::new(now, JobRequest::default(), None),
                 |ended| ended.job,
             );
@@ -206,8 +206,8 @@ impl Pool {
             let job = self.jobs.get(&number);
             // A missing job that never got past `Submitting` was refused. If there is an error
             // message, `record_refusal` also delays further submissions.
-            let refusal = job.filter(|job| job.state == JobState::Submitting);
-            match refusal.map(|job| job.reason.clone()) {
+            let refused_job = job.filter(|job| job.state == JobState::Submitting);
+            match refused_job.map(|job| job.reason.clone()) {
                 Some(reason) if reason.is_empty() => {
                     self.jobs.remove(&number);
                     self.record_event(now, number, JobChange::Refused { reason });

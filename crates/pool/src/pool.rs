@@ -184,16 +184,16 @@ impl Pool {
         // why. Each entry is `(number, job, connected time in ms)`.
         let (mut changes, mut lost) = (Vec::new(), Vec::new());
         for (number, job) in &mut self.jobs {
-            let worker = job.observe_workers(now, &definition.job_name(*number), workers);
-            let utilisation = worker
-                .map(|worker| u64::from(worker.tasks) * 1_000 / u64::from(worker.slots.max(1)));
+            let load = job.observe_workers(now, &definition.job_name(*number), workers);
+            let utilisation =
+                load.map(|load| u64::from(load.tasks) * 1_000 / u64::from(load.slots.max(1)));
             job.record_elapsed(now, utilisation);
-            let slots = worker.map(|worker| worker.slots);
+            let slots = load.map(|load| load.slots);
             self.paid = self
                 .paid
                 .plus(job.take_new_cost(now, definition.workers_per_job(), slots));
             let was_connected = job.connected_ms.is_some();
-            let Some(worker) = worker else {
+            let Some(load) = load else {
                 let since = job.connected_ms.take();
                 if now < job.live.active_ms + DISCONNECT_WINDOW_MS {
                     lost.extend(
@@ -208,11 +208,11 @@ impl Pool {
                 self.ends.remove(*number);
                 job.connect_error.clear();
             }
-            job.live.is_unused = worker.tasks == 0 && (job.live.is_unused || !job.has_connected);
-            if worker.tasks > 0 {
+            job.live.is_unused = load.tasks == 0 && (job.live.is_unused || !job.has_connected);
+            if load.tasks > 0 {
                 job.live.busy_ms = now;
             }
-            if !was_connected || worker.tasks > 0 {
+            if !was_connected || load.tasks > 0 {
                 job.live.active_ms = now;
             }
             // The job's first connection shows that jobs work, so forget earlier failures.
@@ -230,7 +230,7 @@ impl Pool {
             job.state = JobState::Running;
             job.missing = 0;
             if job.shape.cores_milli == 0 {
-                self.worker_slots = worker.slots / job.workers.max(1);
+                self.worker_slots = load.slots / job.workers.max(1);
             }
         }
         for (number, job, life_ms) in lost {
@@ -338,11 +338,11 @@ impl Pool {
         {
             self.request_holds.push((request, SubmitBackoff::default()));
         }
-        let refused = self
+        let entry = self
             .request_holds
             .iter_mut()
             .find(|(refused, _)| *refused == request);
-        refused
+        entry
             .map(|(_, backoff)| {
                 // Count only one refusal, because jobs that were submitted together are all refused
                 // together.

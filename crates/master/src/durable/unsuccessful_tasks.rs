@@ -32,8 +32,8 @@ impl UnsuccessfulTasks {
             let oldest = sets
                 .filter(|set| !set.is_empty())
                 .min_by_key(|set| set.ranges().next());
-            if let Some((_, last)) = oldest.and_then(TaskSet::pop_first) {
-                self.forgotten_up_to = last;
+            if let Some((_, end_of_oldest)) = oldest.and_then(TaskSet::pop_first) {
+                self.forgotten_up_to = end_of_oldest;
             }
         }
     }
@@ -41,8 +41,9 @@ impl UnsuccessfulTasks {
     /// Returns the forgotten, then the failed, then the cancelled parts of a range.
     pub fn parts_of(&self, range: TaskRange) -> impl Iterator<Item = (TaskRange, KnownState)> {
         let (first, last) = range;
-        let last = last.min(self.forgotten_up_to);
-        let forgotten = (first <= last).then_some(((first, last), KnownState::Forgotten));
+        let last_forgotten = last.min(self.forgotten_up_to);
+        let forgotten =
+            (first <= last_forgotten).then_some(((first, last_forgotten), KnownState::Forgotten));
         let failed = self.failed_in(range).map(|part| (part, KnownState::Failed));
         let cancelled = self.cancelled.present_in(range);
         let cancelled = cancelled.map(|part| (part, KnownState::Cancelled));

@@ -80,8 +80,9 @@ impl FullSites {
         has_freed
     }
 
-    /// Handles the end of a download. If the download moved an output to the master, journals the
-    /// move. The site may delete its copy once that record is durable.
+    /// Handles the end of a download; `stored` is `None` if it failed. If the download moved an
+    /// output to the master, journals the move. The site may delete its copy once that record is
+    /// durable.
     pub fn end_move(
         &mut self,
         journal: &mut MasterJournal,
@@ -101,7 +102,7 @@ impl FullSites {
             .site_outputs
             .get(&digest)
             .and_then(|output| sites.children.find(&output.holder));
-        if let Some((file, (child, link))) = stored.zip(holder) {
+        if let Some((file, (child, holder_link))) = stored.zip(holder) {
             // Record the master itself as the file's new holder.
             let master_peer = Peer {
                 role: Role::Master,
@@ -110,7 +111,7 @@ impl FullSites {
             };
             journal.record(MasterEvent::Kept(master_peer, vec![file]), out);
             sites.sched.remove_file(child, file);
-            sites.end_retention(journal.state(), link, [digest]);
+            sites.end_retention(journal.state(), holder_link, [digest]);
         }
     }
 }

@@ -43,11 +43,11 @@ impl IntermediateOutputs {
         // If the file was released before, move it to the newest position without counting it
         // twice.
         self.last_release_number += 1;
-        if let Some(earlier) = self
+        if let Some(old_number) = self
             .release_numbers
             .insert(file.digest, self.last_release_number)
         {
-            self.unused.remove(&earlier);
+            self.unused.remove(&old_number);
         } else {
             self.unused_bytes += disk_bytes(file);
         }

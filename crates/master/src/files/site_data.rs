@@ -258,9 +258,9 @@ impl DataRequests {
             |_, request| !matches!(request.requester, Requester::User(user, _) if user == link),
         );
         pending.retain(|_, request| {
-            let is_lost = request.foreman == link;
+            let is_foreman_gone = request.foreman == link;
             match request.requester {
-                _ if !is_lost => {}
+                _ if !is_foreman_gone => {}
                 Requester::User(user, request_id) => {
                     let found = Err(DataUnavailable::NoSite);
                     out.push(send_now(
@@ -273,7 +273,7 @@ impl DataRequests {
                 }
                 Requester::Lost(digest) => unanswered.push(digest),
             }
-            !is_lost
+            !is_foreman_gone
         });
         unanswered
     }

@@ -1,5 +1,5 @@
-//! Handles finished tasks. Every outcome goes through [`Master::record_outcomes`], which notifies all parts
-//! of the master.
+//! Handles finished tasks. Every outcome goes through [`Master::record_outcomes`], which notifies
+//! all parts of the master.
 
 use std::collections::BTreeSet;
 

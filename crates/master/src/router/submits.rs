@@ -133,7 +133,7 @@ impl Master {
             template: group.template,
             ..TaskGroup::default()
         };
-        let (mut tasks, mut reused) = (Vec::new(), Vec::new());
+        let (mut task_of_each_key, mut reused) = (Vec::new(), Vec::new());
         for (key, mut body) in group.keys.into_iter().zip(group.tasks) {
             let (state, stopping) = (self.state(), self.attempts.leases.stopping());
             let person = sender.person.as_deref();
@@ -141,20 +141,20 @@ impl Master {
                 !stopping.contains(**earlier)
                     && state.can_reuse_for_key(**earlier, &key, &new_group.template, &body)
             };
-            if let Some(earlier) = state.keys.find(person, &key).iter().find(is_reusable) {
-                tasks.push(*earlier);
-                reused.push(*earlier);
+            if let Some(reusable) = state.keys.find(person, &key).iter().find(is_reusable) {
+                task_of_each_key.push(*reusable);
+                reused.push(*reusable);
                 continue;
             }
-            if let Some(earlier) = state.keys.find_replaced(
+            if let Some(replaced) = state.keys.find_replaced(
                 person,
                 &key,
                 crate::durable::key_table::directory_of(&new_group.template),
             ) {
-                self.replace_keyed(now, earlier, &mut body, out);
+                self.replace_keyed(now, replaced, &mut body, out);
             }
             let first_new = self.state().numbering.next_task();
-            tasks.push(TaskId(first_new.0 + new_group.tasks.len() as u64));
+            task_of_each_key.push(TaskId(first_new.0 + new_group.tasks.len() as u64));
             new_group.keys.push(key);
             new_group.tasks.push(body);
         }
@@ -170,7 +170,7 @@ impl Master {
         if !new_group.tasks.is_empty() {
             self.add_group(now, sender, new_group, out);
         }
-        tasks
+        task_of_each_key
     }
 
     /// Cancels the earlier task of a key and drops its outcome. `body` is the task that replaces
@@ -228,7 +228,7 @@ impl Master {
         // The tasks whose retry continues from their last checkpoint.
         let continued = BTreeSet::from_iter(changed.filter(|_| frame.changes.continues));
         let Retries {
-            already_retried: earlier_retries,
+            already_retried,
             new: new_retries,
         } = number_retries(journal.state(), frame.tasks);
         for tasks in new_retries.chunks(BATCH_MAX) {
@@ -239,7 +239,7 @@ impl Master {
         self.files.eviction.unpin(journal.state());
         // A retry also covers the tasks that depend on the requested ones, so the list can be long.
         // Limit the reply to one batch. The client looks up the remaining dependents itself.
-        let tasks = earlier_retries
+        let tasks = already_retried
             .into_iter()
             .chain(new_retries)
             .take(BATCH_MAX)

@@ -104,23 +104,23 @@ pub(crate) fn number_group(
     let part = template.submit.map(|_| sender.part.clone());
     let state = journal.state();
     // Reuse the session's previous template if it is identical, so that it is journaled only once.
-    let previous_template = state
+    let previous_id = state
         .sessions
         .get(&sender.session)
         .map(|session| session.template);
-    let reused_template = previous_template.filter(|id| {
+    let reused_id = previous_id.filter(|id| {
         let shared = state.templates.get(id);
         shared.is_some_and(|shared| shared.template == template)
     });
-    let (template, new_template) = match reused_template {
-        Some(reused_template) => (reused_template, None),
+    let (template_id, contents) = match reused_id {
+        Some(id) => (id, None),
         None => (variants.number_template(state), Some(template)),
     };
     Submitted {
         session: sender.session,
         sequence: sender.sequence,
-        template,
-        contents: new_template,
+        template: template_id,
+        contents,
         first,
         tasks,
         part,

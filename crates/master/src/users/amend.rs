@@ -39,16 +39,16 @@ pub(crate) fn amend_tasks(
     for (task, new_body) in tasks.filter(|(task, _)| journal.state().submitters.of(*task) == person)
     {
         if let Some(failed) = journal.state().failed.get(task) {
-            let template = &journal.state().templates[&failed.template].template;
+            let old_template = &journal.state().templates[&failed.template].template;
             let outputs = journal.state().outputs_of(task).unwrap_or_default();
             returned_names.extend(returned_inputs(
-                template,
+                old_template,
                 &failed.body,
                 outputs,
                 &new_template.inputs,
             ));
-            let body = amended_body(template, &failed.body, outputs, new_body);
-            if body.weight() + new_template.weight() + template.weight() <= TASK_BYTES_MAX {
+            let body = amended_body(old_template, &failed.body, outputs, new_body);
+            if body.weight() + new_template.weight() + old_template.weight() <= TASK_BYTES_MAX {
                 by_template
                     .entry(failed.template)
                     .or_default()
@@ -56,22 +56,22 @@ pub(crate) fn amend_tasks(
             }
         }
     }
-    for (template, tasks) in by_template {
-        let recorded = &journal.state().templates[&template].template;
+    for (template_id, tasks) in by_template {
+        let old_template = &journal.state().templates[&template_id].template;
         let needs: Capabilities = tasks.values().map(TaskBody::needs).collect();
         // The first task is representative, because all the tasks have the same options.
         let first = tasks.values().next();
-        let keeps_recorded = |name: &RelPath| {
+        let keeps_old = |name: &RelPath| {
             returned_names.contains(name)
-                || first.is_some_and(|body| may_be_task_output(recorded, body, name))
+                || first.is_some_and(|body| may_be_task_output(old_template, body, name))
         };
         let amended = Template {
-            inputs: merge_inputs(&recorded.inputs, &new_template.inputs, keeps_recorded),
+            inputs: merge_inputs(&old_template.inputs, &new_template.inputs, keeps_old),
             software: new_template.software.clone(),
-            body_needs: recorded.body_needs | needs.without(Capabilities::OF_MASTERS),
-            ..Template::clone(recorded)
+            body_needs: old_template.body_needs | needs.without(Capabilities::OF_MASTERS),
+            ..Template::clone(old_template)
         };
-        record_amended(journal, variants, template, amended, tasks, out);
+        record_amended(journal, variants, template_id, amended, tasks, out);
     }
 }
 
@@ -90,15 +90,15 @@ pub(crate) fn change_options(
             bodies.insert(*task, failed.body.clone());
         }
     }
-    for (template, tasks) in by_template {
-        let mut changed = Template::clone(&journal.state().templates[&template].template);
+    for (template_id, tasks) in by_template {
+        let mut changed = Template::clone(&journal.state().templates[&template_id].template);
         changes.apply(&mut changed);
-        record_amended(journal, variants, template, changed, tasks, out);
+        record_amended(journal, variants, template_id, changed, tasks, out);
     }
 }
 
 /// Journals the new bodies of failed tasks. If `amended` differs from their current template,
-/// `template_id`, it is journalled too, under a new id.
+/// `template_id`, it is journaled too, under a new id.
 fn record_amended(
     journal: &mut MasterJournal,
     variants: &mut Variants,
@@ -114,12 +114,12 @@ fn record_amended(
     }
     for tasks in cut(tasks, |(_, body)| body.weight() + ITEM_BYTES) {
         let contents = contents.take();
-        let amended = Amended {
+        let batch = Amended {
             template: template_id,
             contents,
             tasks,
         };
-        journal.record(MasterEvent::Amended(amended), out);
+        journal.record(MasterEvent::Amended(batch), out);
     }
 }
 
@@ -139,14 +139,14 @@ impl DurableState {
     }
 }
 
-/// Returns the `recorded` body with the user's corrected inputs and software from `new_body`.
+/// Returns `old_body` with the user's corrected inputs and software from `new_body`.
 fn amended_body(
     template: &Template,
-    recorded: &TaskBody,
+    old_body: &TaskBody,
     outputs: &[ReturnedFile],
     new_body: TaskBody,
 ) -> TaskBody {
-    let returned_names = returned_inputs(template, recorded, outputs, &new_body.inputs);
+    let returned_names = returned_inputs(template, old_body, outputs, &new_body.inputs);
     // Keep inputs that came from other tasks. Journals from wire version 8 store them among the
     // ordinary inputs.
     let is_from_predecessor = |name: &RelPath| {
@@ -155,15 +155,15 @@ fn amended_body(
             .iter()
             .any(|dependency| dependency.input_name() == Some(name))
     };
-    let keeps_recorded = |name: &RelPath| {
+    let keeps_old = |name: &RelPath| {
         is_from_predecessor(name)
             || returned_names.contains(name)
-            || may_be_task_output(template, recorded, name)
+            || may_be_task_output(template, old_body, name)
     };
     TaskBody {
-        inputs: merge_inputs(&recorded.inputs, &new_body.inputs, keeps_recorded).into(),
+        inputs: merge_inputs(&old_body.inputs, &new_body.inputs, keeps_old).into(),
         software: new_body.software,
-        ..recorded.clone()
+        ..old_body.clone()
     }
 }
 
@@ -229,14 +229,14 @@ fn returned_inputs(
         .collect()
 }
 
-/// Takes the `recorded` inputs whose names satisfy `keeps_recorded`, and the `new` inputs otherwise.
+/// Takes the `old` inputs whose names satisfy `keeps_old`, and the `new` inputs otherwise.
 fn merge_inputs(
-    recorded: &[InputFile],
+    old: &[InputFile],
     new: &[InputFile],
-    keeps_recorded: impl Fn(&RelPath) -> bool,
+    keeps_old: impl Fn(&RelPath) -> bool,
 ) -> Vec<InputFile> {
-    let new = new.iter().filter(|input| !keeps_recorded(&input.name));
-    new.chain(recorded.iter().filter(|input| keeps_recorded(&input.name)))
+    let new = new.iter().filter(|input| !keeps_old(&input.name));
+    new.chain(old.iter().filter(|input| keeps_old(&input.name)))
         .cloned()
         .collect()
 }

@@ -25,10 +25,10 @@ pub(crate) fn change_drains(
         // learning that the drain has ended, and refuse the task.
         journal.record_before_assignments(MasterEvent::Drained(windows), out);
         sched.set_drains(journal.state().master, &journal.state().drains, wall);
-        for link in children.foreman_links() {
+        for foreman_link in children.foreman_links() {
             out.push(send_after(
                 journal.last(),
-                link,
+                foreman_link,
                 all_drains(journal.state()),
             ));
         }

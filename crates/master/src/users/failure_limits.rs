@@ -35,10 +35,10 @@ impl FailureLimits {
             .filter(|limit| counts.is_exceeded(limit))
         {
             let exceeded = self.0.entry(*limit).or_default();
-            let first =
+            let old_first_unchecked =
                 std::mem::replace(&mut exceeded.first_unchecked, state.numbering.next_task());
             // Nothing to do if no task was submitted since the last check.
-            if first == exceeded.first_unchecked {
+            if old_first_unchecked == exceeded.first_unchecked {
                 continue;
             }
             // Find the command's tasks through their templates (shared settings), which contain the
@@ -52,9 +52,13 @@ impl FailureLimits {
             );
             // Spare the tasks that recompute lost outputs, because other commands may need those
             // outputs.
-            let tasks = state.open.range(first..).filter(|(task, open)| {
-                templates.contains(&open.template) && state.lineage.recomputed_by(*task).is_empty()
-            });
+            let tasks = state
+                .open
+                .range(old_first_unchecked..)
+                .filter(|(task, open)| {
+                    templates.contains(&open.template)
+                        && state.lineage.recomputed_by(*task).is_empty()
+                });
             let ranges =
                 Vec::from_iter(TaskSet::from_iter(tasks.map(|(task, _)| (task, task))).ranges());
             if let Some((_, last)) = ranges.last() {

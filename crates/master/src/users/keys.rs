@@ -118,8 +118,8 @@ pub(crate) fn reclaim_keys(
     }
 }
 
-/// Releases the keys of tasks whose results an application has consumed. Returns those of the tasks
-/// that still have to be marked as delivered.
+/// Releases the keys of tasks whose results an application has consumed. Returns the released tasks
+/// that are not yet marked as delivered.
 pub(crate) fn release_keys(
     journal: &mut MasterJournal,
     person: Option<&str>,

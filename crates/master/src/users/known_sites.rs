@@ -27,8 +27,9 @@ pub(crate) fn forget_site(journal: &mut MasterJournal, site: String, out: &mut V
     }
 }
 
-/// Adds each known site that is missing from the sorted list `sites` as lost, which means silent
-/// (disconnected) and without workers or tasks. Removes the lost sites that have been forgotten.
+/// Makes the sorted list `sites` agree with the known sites. A *lost* site is silent (disconnected)
+/// and has no workers or tasks. A known site that is missing from the list is added as lost, and a
+/// lost site that has been forgotten is removed.
 pub(crate) fn add_lost_sites(state: &DurableState, sites: &mut Vec<SiteActivity>) {
     sites.retain(|activity| !activity.is_lost() || state.known_sites.contains(&activity.site));
     for name in &state.known_sites {

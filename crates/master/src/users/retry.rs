@@ -33,10 +33,10 @@ impl FailedTaskTimers {
         let mut timers = FailedTaskTimers::default();
         for (task, failed) in state.failed.iter() {
             let shared = state.templates.get(&failed.template);
-            let shared = shared
+            let shared_inputs = shared
                 .into_iter()
                 .flat_map(|shared| shared.template.files());
-            let mut inputs = shared.chain(failed.body.files());
+            let mut inputs = shared_inputs.chain(failed.body.files());
             if inputs.all(|input| is_kept(input.file.digest)) {
                 timers
                     .expiry_queue
@@ -150,24 +150,24 @@ pub(crate) fn record_retried(
     // A new number below `first_new` is a replacement that the user has already submitted.
     let first_new = journal.state().numbering.next_task();
     // Collect the checkpoints first, because recording the retry drops them.
-    let saved = tasks
+    let continued_retries = tasks
         .iter()
         .filter(|(task, new)| continued.contains(task) && *new >= first_new);
-    let saved = Vec::from_iter(saved.filter_map(|(task, new)| {
-        let saved = journal.state().failed.get(*task)?.body.checkpoint()?;
-        let saved = Checkpoint {
+    let checkpoints = Vec::from_iter(continued_retries.filter_map(|(task, new)| {
+        let old_checkpoint = journal.state().failed.get(*task)?.body.checkpoint()?;
+        let checkpoint = Checkpoint {
             charged_time: Span::ZERO,
             is_final: false,
-            ..saved.clone()
+            ..old_checkpoint.clone()
         };
-        Some((*new, Box::new(saved)))
+        Some((*new, Box::new(checkpoint)))
     }));
     journal.record_before_assignments(MasterEvent::Retried(tasks.to_vec()), out);
-    for (new, saved) in saved {
+    for (new, checkpoint) in checkpoints {
         // Use the checkpoint only if the retry waits for no predecessor. Otherwise it may get new
         // inputs, and must start from scratch.
         if !journal.state().is_dependent(new) {
-            journal.record_before_assignments(MasterEvent::Checkpointed(new, saved), out);
+            journal.record_before_assignments(MasterEvent::Checkpointed(new, checkpoint), out);
         }
     }
 

@@ -102,25 +102,25 @@ pub(crate) fn send_submit(
 /// Returns the progress of the oldest submits with open tasks, and of the latest submits.
 pub(crate) fn submit_progress(state: &DurableState, owner: Option<&str>) -> Vec<SubmitProgress> {
     let submits = &state.submits;
-    let mut shown: BTreeSet<&SubmitName> = BTreeSet::new();
+    let mut with_open_tasks: BTreeSet<&SubmitName> = BTreeSet::new();
     let mut next = TaskId(0);
     // Find the submits with open (unfinished) tasks. All tasks of a run belong to one submit, so
     // after finding an open task, skip the rest of its run.
     for _ in 0..RUNS_SEARCHED_MAX {
         let open = state.open.range(next..).next();
         let run = open.and_then(|(task, _)| submits.runs_in((task, TaskId(u64::MAX))).next());
-        let Some((name, run)) = run.filter(|_| shown.len() < OPEN_SHOWN_MAX) else {
+        let Some((name, run)) = run.filter(|_| with_open_tasks.len() < OPEN_SHOWN_MAX) else {
             break;
         };
         let (first, last) = run.range();
-        shown.extend(state.open.range(first..=last).next().map(|_| name));
+        with_open_tasks.extend(state.open.range(first..=last).next().map(|_| name));
         next = TaskId(last.0.saturating_add(1));
     }
     let mut latest: BTreeSet<&SubmitName> = BTreeSet::new();
     for (name, _) in submits.runs.values().rev().take(RUNS_SEARCHED_MAX) {
         latest.extend((latest.len() < LATEST_SHOWN_MAX).then_some(name));
     }
-    let mut shown: Vec<SubmitProgress> = shown
+    let mut shown: Vec<SubmitProgress> = with_open_tasks
         .union(&latest)
         .map(|name| progress_of(state, owner, name))
         .collect();

@@ -220,22 +220,22 @@ impl Update {
             changed.first_template.get_or_insert(old_id);
         }
         // Reuse the copy that an earlier batch made, if that template still exists.
-        let existing = self
+        let existing_id = self
             .replacements
             .get(&old_id)
             .copied()
-            .filter(|existing| state.templates.contains_key(existing));
-        let template = existing.unwrap_or_else(|| attempts.queues.variants.number_template(state));
-        self.replacements.insert(old_id, template);
-        attempts.queues.classes.place_like(template, old_id);
+            .filter(|id| state.templates.contains_key(id));
+        let new_id = existing_id.unwrap_or_else(|| attempts.queues.variants.number_template(state));
+        self.replacements.insert(old_id, new_id);
+        attempts.queues.classes.place_like(new_id, old_id);
         let ranges = TaskSet::from_iter(tasks.iter().map(|task| (*task, *task)))
             .ranges()
             .collect();
-        let new_template = existing.is_none().then(|| Arc::new(changed));
+        let contents = existing_id.is_none().then(|| Arc::new(changed));
         journal.record_before_assignments(
             MasterEvent::Updated(MovedTasks {
-                template,
-                contents: new_template,
+                template: new_id,
+                contents,
                 ranges,
             }),
             out,

@@ -81,18 +81,18 @@ impl Explainer<'_> {
         // request, the master makes a copy of the template, called a variant. A task has its own
         // variant if its request was raised. Otherwise it uses the variant, if any, with which the
         // template's tasks make their first attempt.
-        let task_variant = self.leases.tasks().variant_of(task);
-        let variant =
-            task_variant.unwrap_or_else(|| self.queues.variants.for_first_attempt(template_id));
-        let variant = self.queues.variants.get(variant)?;
-        let (submitted, _) = self.state.task_with_template(task)?;
+        let own_variant_id = self.leases.tasks().variant_of(task);
+        let variant_id =
+            own_variant_id.unwrap_or_else(|| self.queues.variants.for_first_attempt(template_id));
+        let variant = self.queues.variants.get(variant_id)?;
+        let (template, _) = self.state.task_with_template(task)?;
         // There is nothing to report if the variant only adjusts the required time.
-        if variant.time_need.is_some() && variant.resources == submitted.resources {
+        if variant.time_need.is_some() && variant.resources == template.resources {
             return None;
         }
         Some(Explanation::Allocation {
             resources: variant.resources,
-            is_raised: task_variant.is_some(),
+            is_raised: own_variant_id.is_some(),
         })
     }
 
@@ -193,8 +193,8 @@ impl Explainer<'_> {
                 WaitCause::InputUnreachable { input }
             });
         }
-        if let Some(task) = self.state.awaited_task(task) {
-            return Some(WaitCause::Predecessor { task });
+        if let Some(predecessor) = self.state.awaited_task(task) {
+            return Some(WaitCause::Predecessor { task: predecessor });
         }
         if let Some(recovery) = self
             .queues

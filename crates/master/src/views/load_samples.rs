@@ -79,12 +79,12 @@ impl ProjectActivity {
         dependents: &Dependents,
     ) -> Option<LoadSample> {
         let counts = count_tasks(state, leases);
-        let counts = WatchedCounts {
+        let watched = WatchedCounts {
             submitted: counts.submitted,
             finished: counts.accounted,
             leased: counts.leased,
         };
-        if std::mem::replace(&mut self.last_task_counts, counts) != counts {
+        if std::mem::replace(&mut self.last_task_counts, watched) != watched {
             self.debounce.note_change(now);
         }
         let is_complete = |sample: &OpenSample| sample.end <= now;

@@ -79,11 +79,11 @@ impl Handler for Pbs {
         let stdout = format!("\n{}", stdout.replace("\n\t", ""));
         let parse_job = |text: &str| {
             let attribute = |name: &str| attribute(text, name);
-            let (state, comment) = (
+            let (state_code, comment) = (
                 attribute("job_state")?,
                 attribute("comment").unwrap_or_default(),
             );
-            let (state, label) = match state {
+            let (state, label) = match state_code {
                 "Q" if comment.starts_with("Can Never Run") => (ListedState::Stuck, "queued"),
                 "Q" | "W" | "T" | "M" => (ListedState::Waiting, "queued"),
                 "S" | "U" => (ListedState::Running, "suspended"),

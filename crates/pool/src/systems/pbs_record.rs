@@ -55,10 +55,10 @@ impl HostAllocation {
             host: this_host.to_owned(),
             ..HostAllocation::default()
         };
-        let mut ranks = chunk_ranks(record);
+        let mut ranks_per_chunk = chunk_ranks(record);
         for (host, slots) in hosts {
             let chunk = chunks.next().unwrap_or_default().trim_matches(['(', ')']);
-            let ranks = ranks.next().unwrap_or(1);
+            let ranks = ranks_per_chunk.next().unwrap_or(1);
             if host == this_host {
                 allocation.ranks = allocation.ranks.saturating_add(ranks);
                 allocation.add_chunk(slots, chunk);
