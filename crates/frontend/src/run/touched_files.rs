@@ -65,18 +65,18 @@ impl TouchFinder {
         downloaded: &[PlacedFile],
         entry: &mut TaskEntry,
     ) {
-        let (start, files) = (
+        let (start, own_files) = (
             &task.run.start,
             task.planned.and_then(|planned| planned.files.as_ref()),
         );
-        let mut search = Search::new(task, files, entry.ended_ms);
+        let mut search = Search::new(task, own_files, entry.ended_ms);
         // If the run has only one task, the shared files count as that task's own.
         let shared = task
             .run
             .shared
             .get(&task.read_at)
             .filter(|_| start.is_single);
-        for files in files.into_iter().chain(shared.map(|(files, _)| files)) {
+        for files in own_files.into_iter().chain(shared.map(|(files, _)| files)) {
             self.search_set(&mut search, files, true);
         }
         let results = search
@@ -175,21 +175,21 @@ impl TouchFinder {
             match start.locate(&path).metadata() {
                 Ok(metadata) if metadata.is_dir() && !search.walks_directories => {}
                 Ok(metadata) if metadata.is_dir() => {
-                    let files =
+                    let dir_files =
                         fingerprint::files_below(&start.locate(&path), usize::MAX, &|_| false)
                             .files;
                     if is_task_specific {
-                        search.add_if_cleared(&path, &metadata, &files);
+                        search.add_if_cleared(&path, &metadata, &dir_files);
                     }
-                    for (name, metadata) in files {
+                    for (name, metadata) in dir_files {
                         self.add_once(search, fingerprint::join(&path, &name), &metadata);
                     }
                     // Find deleted files, using the directory's listing from submit time.
-                    let listing = search
+                    let listing_at_submit = search
                         .original_fingerprint(&path)
                         .filter(|_| is_task_specific)
                         .and_then(|dir_fingerprint| run.directories.get(&dir_fingerprint));
-                    for name in listing.iter().flat_map(|listing| listing.keys()) {
+                    for name in listing_at_submit.iter().flat_map(|listing| listing.keys()) {
                         search.add_if_removed(fingerprint::join(&path, name));
                     }
                 }

@@ -51,14 +51,18 @@ impl UnnamedChanges {
         let mut changes = UnnamedChanges::default();
         if plan.start.is_in_place && !kept.is_empty() {
             let (state, mut search) = (dirs::state()?, Search::new(plan, earlier, command_runs));
-            for (&(run, read_at), tasks) in kept {
+            for (&(run, read_at), kept_count) in kept {
                 let part = RunPart {
                     run: earlier.runs[run].number,
                     read_at,
                 };
                 let [changed_after, changed_during] =
                     search.compare(&state, &earlier.runs[run], part)?;
-                changes.older_tasks += if changed_after.is_empty() { 0 } else { *tasks };
+                changes.older_tasks += if changed_after.is_empty() {
+                    0
+                } else {
+                    *kept_count
+                };
                 changes.since_run.extend(changed_after);
                 changes
                     .during_runs
@@ -106,8 +110,8 @@ struct Search<'a> {
     is_creator_related: HashMap<&'a str, bool>,
     /// The path and stamp of each file as a run left it. The value is true if that run is related.
     final_stamps: HashMap<(&'a str, u64), bool>,
-    /// Caches the current stamp of each file.
-    stamps: HashMap<String, u64>,
+    /// Caches the stamp that each file has now.
+    current_stamps: HashMap<String, u64>,
 }
 
 impl<'a> Search<'a> {
@@ -130,7 +134,7 @@ impl<'a> Search<'a> {
             named_by_others: HashSet::new(),
             is_creator_related: HashMap::new(),
             final_stamps: HashMap::new(),
-            stamps: HashMap::new(),
+            current_stamps: HashMap::new(),
         };
         for (index, run) in earlier.runs.iter().enumerate() {
             let is_this_command = command_runs.contains(&index);
@@ -152,9 +156,9 @@ impl<'a> Search<'a> {
                     task.open.is_some() && search.related_runs.contains(&last.run);
             }
         }
-        let current = Fingerprinter::new(&plan.start).input_paths(&plan.ensemble);
+        let plan_inputs = Fingerprinter::new(&plan.start).input_paths(&plan.ensemble);
         search.named.extend(
-            current
+            plan_inputs
                 .iter()
                 .filter(|path| plan.start.locate(path).is_file())
                 .map(|path| plan.start.recorded_text(path)),
@@ -215,15 +219,15 @@ impl<'a> Search<'a> {
             .iter()
             .filter(|(path, _)| !written.contains_key(*path));
         let mut changed_after = self.find_rewritten_merge_inputs(run);
-        for (path, stamp) in untouched
+        for (path, stamp_after_run) in untouched
             .chain(&written)
             .filter(|(_, stamp)| **stamp != UNCOMPARED)
         {
             let current_stamp = *self
-                .stamps
+                .current_stamps
                 .entry(path.clone())
                 .or_insert_with(|| snapshots::stamp_at(&run.start.locate(path)));
-            let is_expected = current_stamp == *stamp
+            let is_expected = current_stamp == *stamp_after_run
                 || if written.contains_key(path) {
                     self.is_rewritten_by_related_run(path, current_stamp)
                 } else {

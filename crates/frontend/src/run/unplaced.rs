@@ -45,9 +45,9 @@ impl UnplacedResults {
         results: Vec<UnplacedResult>,
         outcomes: &[Outcome],
     ) -> Result<BTreeMap<TaskId, Option<KeptOutputs>>, CommandError> {
-        let mut tasks = BTreeMap::<_, Option<KeptOutputs>>::new();
+        let mut kept_by_task = BTreeMap::<_, Option<KeptOutputs>>::new();
         for result in results {
-            let kept = tasks.entry(result.task).or_default();
+            let kept = kept_by_task.entry(result.task).or_default();
             if result.is_lost {
                 self.lost.push(result);
                 continue;
@@ -69,7 +69,7 @@ impl UnplacedResults {
                 OutcomeKind::Ran {
                     ran: run_result, ..
                 },
-            ) = (tasks.get_mut(&outcome.task), &outcome.kind)
+            ) = (kept_by_task.get_mut(&outcome.task), &outcome.kind)
             {
                 let is_kept = |output: &ReturnedFile| {
                     kept.files
@@ -79,7 +79,7 @@ impl UnplacedResults {
                 *kept = KeptOutputs::of(run_result, kept.files.clone(), is_kept);
             }
         }
-        Ok(tasks)
+        Ok(kept_by_task)
     }
 
     async fn download_to_fallback_dir(
@@ -92,20 +92,20 @@ impl UnplacedResults {
             .clone()
             .map_or_else(|| fallback_dir(wall_ms()), Ok)?;
         self.dir = Some(dir.clone());
-        let (dir, places) = (
+        let (task_dir, places) = (
             dir.join(result.task.to_string()),
             Arc::new(ResultPlaces::default()),
         );
         client
             .get_results(
-                &dir,
+                &task_dir,
                 &places,
                 std::slice::from_ref(&result.file),
                 client.durability(),
             )
             .await?;
         if places.take_unplaced().is_empty() {
-            return Ok(dir.join(path_of(&result.file.target.name)));
+            return Ok(task_dir.join(path_of(&result.file.target.name)));
         }
         let cause = format!(
             "{}. After you free disk space, --resume-failed runs the task again",

@@ -59,8 +59,8 @@ pub async fn store_again(
 ) -> Result<BTreeMap<TaskId, TaskId>, CommandError> {
     let (mut records, mut retries) = (RecordedTasks::open(client.master_id())?, BTreeMap::new());
     // `unplaced` lists the tasks with outputs that could not be written, locally or at a site.
-    let unstored = records.submitted.unplaced(client, tasks);
-    let unstored = TaskSet::from_iter(unstored.iter().flat_map(|(tasks, _)| tasks.ranges()));
+    let unplaced = records.submitted.unplaced(client, tasks);
+    let unstored = TaskSet::from_iter(unplaced.iter().flat_map(|(tasks, _)| tasks.ranges()));
     // Find the latest retry of each task. A task and its retries share one row, which is the pair
     // of the run (the user's command) and the task's number within that run.
     let row_of = |task| {
@@ -69,20 +69,21 @@ pub async fn store_again(
             .place_in_run(client, task)
             .map(|(part, number)| ((part.run, number), task))
     };
-    let rows = BTreeMap::from_iter(unstored.ranges().flat_map(tasks_of).filter_map(row_of));
+    let failed_by_row =
+        BTreeMap::from_iter(unstored.ranges().flat_map(tasks_of).filter_map(row_of));
     let mut latest_tasks = records
         .submitted
-        .last_tasks(client, &rows.keys().map(|(run, _)| *run).collect());
-    latest_tasks.retain(|row, _| rows.contains_key(row));
+        .last_tasks(client, &failed_by_row.keys().map(|(run, _)| *run).collect());
+    latest_tasks.retain(|row, _| failed_by_row.contains_key(row));
     let mut deliveries = DeliveryFinder::new(records.state());
-    for (row, (task, _)) in latest_tasks {
+    for (row, (latest_task, _)) in latest_tasks {
         let Some(
             recorded @ TaskInRun {
                 run,
                 end: Some(end),
                 ..
             },
-        ) = records.find(client, task)?
+        ) = records.find(client, latest_task)?
         else {
             continue;
         };
@@ -108,8 +109,8 @@ pub async fn store_again(
             },
             [(new_task, recorded.number)],
         )?;
-        records.submitted.note_retried(client, &[task])?;
-        retries.insert(rows[&row], new_task);
+        records.submitted.note_retried(client, &[latest_task])?;
+        retries.insert(failed_by_row[&row], new_task);
     }
     Ok(retries)
 }

@@ -29,10 +29,11 @@ pub(super) struct InputBudget {
 
 impl InputBudget {
     /// Waits for the previous group to finish, then takes the next group from `tasks` and uploads
-    /// its files, including the shared files in `template`. `tasks` holds `(row number, task)`.
+    /// its files, including the shared files in `template`. Each task is paired with its position
+    /// among the tasks to submit.
     ///
-    /// If the first task's files alone are too large for the master, that task is returned with its
-    /// error in `unreadable`, like a task whose files cannot be read.
+    /// Returns the group. If the first task's files alone are too large for the master, the group
+    /// has only that task, and lists it under `unreadable`.
     pub async fn send_group(
         &mut self,
         client: &Client,
@@ -54,10 +55,10 @@ impl InputBudget {
         match groups.send_next(client, &rows).await? {
             GroupUpload::Sent(count) => group.tasks.extend(tasks.drain(..count)),
             GroupUpload::FirstRefused(error) => {
-                let (row, _) = tasks.remove(0);
+                let (position, _) = tasks.remove(0);
                 group
                     .unreadable
-                    .push((row, EnsembleError::NotSent(error.to_string())));
+                    .push((position, EnsembleError::NotSent(error.to_string())));
             }
         }
         Ok(group)

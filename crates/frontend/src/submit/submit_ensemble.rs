@@ -29,7 +29,7 @@ use crate::{Client, ClientError, TaskRange};
 /// A submitted part of an ensemble.
 #[derive(Debug, Default)]
 pub struct SubmittedPart {
-    /// The index of the part's first row, counted from 0.
+    /// The position of the part's first row among the rows to submit, counted from 0.
     pub first_row: u64,
     /// The task ids of the rows, in order.
     pub ranges: Vec<TaskRange>,
@@ -112,12 +112,12 @@ pub(crate) async fn submit_ensemble(
         };
         let prepared = prepared?;
         let rows_max = ((rows.end - rows.start) * 2).min(part_rows_max);
-        let next = rows.end
+        let next_rows = rows.end
             ..ensemble
                 .unsubmitted_count()
                 .min(rows.end.saturating_add(rows_max));
         // The next part is prepared while this one is sent.
-        preparation = start_preparing(files, next.clone());
+        preparation = start_preparing(files, next_rows.clone());
         let Some(send_result) = run_unless_stopped(&mut stop, sender.send(&prepared)).await else {
             return Ok(());
         };
@@ -143,7 +143,7 @@ pub(crate) async fn submit_ensemble(
             };
             submit_group(&mut submitter, &mut sender, group?, &stop, &submitted).await?;
         }
-        rows = next;
+        rows = next_rows;
     }
     Ok(())
 }
@@ -211,9 +211,9 @@ impl FileSender<'_> {
             InputFiles::with_hash_cache().with_site_data(self.client.data_finder());
         loop {
             let thread_ensemble = Arc::clone(ensemble);
-            let prepared =
+            let preparation =
                 spawn_blocking(move || (thread_ensemble.template(&mut input_files), input_files));
-            let (template, files) = join_blocking(prepared).await;
+            let (template, files) = join_blocking(preparation).await;
             let template = template?;
             let Some(changed_path) = self.send(&template).await? else {
                 return Ok((template, files));

@@ -24,19 +24,25 @@ impl OpenInputs {
             let (FileSpec::Input(path) | FileSpec::Piece(path, ..)) = &file.spec else {
                 continue;
             };
-            let Ok((input, path)) =
+            let Ok((input_stat, input_path)) =
                 fs::metadata(path).and_then(|metadata| Ok((metadata, fs::canonicalize(path)?)))
             else {
                 continue;
             };
-            for (open_path, stat) in writable_files.get_or_insert_with(files_open_for_writing) {
-                let is_same_file = (stat.dev(), stat.ino()) == (input.dev(), input.ino());
+            for (open_path, open_stat) in writable_files.get_or_insert_with(files_open_for_writing)
+            {
+                let is_same_file =
+                    (open_stat.dev(), open_stat.ino()) == (input_stat.dev(), input_stat.ino());
                 // The input may also be a directory that contains the open file.
-                if is_same_file || open_path.starts_with(&path) {
-                    let name = if is_same_file { &path } else { &*open_path };
+                if is_same_file || open_path.starts_with(&input_path) {
+                    let name = if is_same_file {
+                        &input_path
+                    } else {
+                        &*open_path
+                    };
                     self.0
                         .entry(name.clone())
-                        .or_insert_with(|| size_and_mtime(stat));
+                        .or_insert_with(|| size_and_mtime(open_stat));
                 }
             }
         }

@@ -33,8 +33,8 @@ impl Attempts {
         let (state, leases) = (journal.state(), &mut self.leases);
         let (attempt, task) = (reported.attempt, reported.attempt.key.task);
         let is_leased = leases.tasks.is_leased(attempt, child);
-        let is_current = is_leased || leases.tasks.is_leased_ahead(attempt, child);
-        if !is_current && leases.refused.contains(link, attempt) {
+        let is_leased_or_ahead = is_leased || leases.tasks.is_leased_ahead(attempt, child);
+        if !is_leased_or_ahead && leases.refused.contains(link, attempt) {
             // The attempt was cancelled before. Cancel it again, because a foreman may since have
             // readopted it from a worker.
             return leases.refuse(state, link, attempt);
@@ -42,7 +42,7 @@ impl Attempts {
         // A predecessor may have run more than once. `reported.basis` is a checksum of the results
         // that this attempt used, and it must match the results that the master has accepted.
         if !state.accepts_basis(task, attempt.attempt_no, reported.basis) {
-            if is_current {
+            if is_leased_or_ahead {
                 return self.discard_attempt(now, journal, attempt, out);
             }
             return leases.refuse(state, link, attempt);
@@ -50,7 +50,7 @@ impl Attempts {
         let is_plausible = leases.tasks.is_plausible(state, attempt);
         // A task that still waits for predecessors can only be leased ahead.
         if state.is_dependent(task) {
-            if is_current {
+            if is_leased_or_ahead {
                 leases.children.mark_held(child, attempt.key);
             } else if !is_plausible || !self.adopt_ahead(now, journal, child, reported, out) {
                 self.leases.refuse(journal.state(), link, attempt);

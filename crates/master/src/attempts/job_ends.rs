@@ -218,12 +218,12 @@ impl Attempts {
             let CutAttempt {
                 task, attempt_no, ..
             } = interruption.attempt;
-            let current = self
+            let current_attempt = self
                 .leases
                 .tasks
                 .stage_of(task)
                 .and_then(|stage| stage.attempt());
-            if current.is_some_and(|(current, _)| current == attempt_no) {
+            if current_attempt.is_some_and(|(current_no, _)| current_no == attempt_no) {
                 self.queues.job_ends.pending.push(interruption);
             } else if journal.state().open.contains_key(&task) {
                 outcomes.extend(self.handle_interrupted_attempt(now, journal, &interruption, out));
@@ -309,7 +309,7 @@ impl Attempts {
         let mut outcomes = Vec::new();
         for (task, used_up) in job_ends.used_up_jobs.clone() {
             let (key, sched) = (state.key(task), &mut self.leases.sched);
-            let Some(kind) = sched
+            let Some(task_kind) = sched
                 .kind_of_waiting(key)
                 .filter(|_| used_up.next != NextJob::Same)
             else {
@@ -318,13 +318,14 @@ impl Attempts {
             if used_up.next != NextJob::None && sched.can_run(key) {
                 continue;
             }
-            let pools_refuse =
-                || (pools.notes().iter()).any(|note| note.tasks.is_some() && note.concerns(&kind));
+            let pools_refuse = || {
+                (pools.notes().iter()).any(|note| note.tasks.is_some() && note.concerns(&task_kind))
+            };
             if used_up.next != NextJob::Requested {
                 sched.forget(key);
                 let attempts = self.leases.tasks.or_default(task).begun_attempts();
-                let kind = OutcomeKind::GivenUp(Failure::OutlastsJobs(used_up.job));
-                outcomes.push(outcome_without_site(task, kind, attempts));
+                let given_up = OutcomeKind::GivenUp(Failure::OutlastsJobs(used_up.job));
+                outcomes.push(outcome_without_site(task, given_up, attempts));
             } else if pools_refuse() {
                 let next = NextJob::Same;
                 (self.queues.job_ends.used_up_jobs).insert(task, UsedUpJob { next, ..used_up });

@@ -301,7 +301,7 @@ impl Reserves {
         let describe = |(foreman, site): (&Peer, &ReserveSite)| {
             let tasks = counts.get(foreman).copied().unwrap_or(0);
             let ready_tasks = site.ready_tasks.min(tasks);
-            let state = match self.disabled_reason(foreman, site, &drained) {
+            let reserve_state = match self.disabled_reason(foreman, site, &drained) {
                 Some(obstacle) => obstacle,
                 None if tasks > 0 => ReserveState::Held,
                 None if sched.counts().ready == 0 => ReserveState::EmptyQueue,
@@ -314,7 +314,7 @@ impl Reserves {
                 .map(|per_task| Span(per_task.0.saturating_mul(ready_tasks)));
             ReserveStatus {
                 site: foreman.site.clone(),
-                state,
+                state: reserve_state,
                 tasks,
                 ready_tasks,
                 span,
@@ -366,15 +366,15 @@ impl Reserves {
 
     fn forget_absent(&mut self, state: &DurableState, is_gone: impl Fn(&Peer, Time) -> bool) {
         self.sites.retain(|foreman, site| {
-            let is_gone = site.connection.is_none()
+            let should_forget = site.connection.is_none()
                 && site
                     .absent_since
                     .is_some_and(|since| is_gone(foreman, since));
-            if is_gone {
+            if should_forget {
                 self.entries_to_remove
                     .extend(state.reserves.held_by(foreman).map(|(task, _)| task));
             }
-            !is_gone
+            !should_forget
         });
     }
 

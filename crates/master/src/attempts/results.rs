@@ -292,8 +292,10 @@ impl Leases {
 
 impl Attempts {
     /// Takes an arriving result once its files are stored and the task's predecessors have
-    /// outcomes. Returns `None` if the child has lost its link since the report; the child must
-    /// then report the result again.
+    /// outcomes.
+    ///
+    /// A result is never taken if its child has lost its link since the report. The child must
+    /// report the result again.
     pub fn take_arrived(
         &mut self,
         now: Time,

@@ -26,11 +26,12 @@ pub(crate) struct SecondTries {
     is_stale: bool,
 }
 
-/// The resource that a task exhausted, with the amount that it had and the amount that it wants.
+/// The resource that a task exhausted, with the amount that it failed with and the amount that it
+/// wants.
 #[derive(Clone, Copy, Debug)]
 struct SecondTry {
     resource: Resource,
-    previous: u64,
+    failed_amount: u64,
     wanted: u64,
 }
 
@@ -71,27 +72,29 @@ impl SecondTries {
         } = *failure
         {
             let granted = granted_amount(state, variants, tasks, run.attempt, resource);
-            let previous = granted.unwrap_or(0).max(limit);
+            let failed_amount = granted.unwrap_or(0).max(limit);
             let (submitted_id, submitted) = submitted_template(state, task)?;
-            let wanted = wanted_amount(variants, submitted, resource, previous)?;
-            let current =
+            let wanted = wanted_amount(variants, submitted, resource, failed_amount)?;
+            let settings =
                 variants.current_settings(tasks.variant_of(task), submitted_id, submitted);
-            let largest_available = largest_worker_amount(workers, submitted, current, resource);
+            let largest_available = largest_worker_amount(workers, submitted, settings, resource);
             // A larger worker may still connect after a master restart, or while no worker is
             // eligible at all. In these cases, allow one try even though no larger worker is known.
             let may_get_larger_worker = largest_available == 0 || workers.may_return;
-            let earlier = self.tasks.get(&task);
-            let has_tried_same_amount = earlier.is_some_and(|earlier| {
-                (earlier.resource, earlier.previous) == (resource, previous)
+            let last_try = self.tasks.get(&task);
+            let has_tried_same_amount = last_try.is_some_and(|last_try| {
+                (last_try.resource, last_try.failed_amount) == (resource, failed_amount)
             });
-            if largest_available <= previous && (!may_get_larger_worker || has_tried_same_amount) {
+            if largest_available <= failed_amount
+                && (!may_get_larger_worker || has_tried_same_amount)
+            {
                 return None;
             }
             self.tasks.insert(
                 task,
                 SecondTry {
                     resource,
-                    previous,
+                    failed_amount,
                     wanted,
                 },
             );
@@ -117,7 +120,7 @@ impl SecondTries {
     ) -> Option<()> {
         let SecondTry {
             resource,
-            previous,
+            failed_amount,
             wanted,
         } = *self.tasks.get(&task)?;
         let (submitted_id, submitted) = submitted_template(state, task)?;
@@ -125,7 +128,7 @@ impl SecondTries {
             variants.current_settings(tasks.variant_of(task), submitted_id, submitted);
         let largest_available = largest_worker_amount(workers, submitted, settings, resource);
         *growable_amount(&mut settings.resources, resource)? =
-            wanted.min(largest_available).max(previous);
+            wanted.min(largest_available).max(failed_amount);
         let variant = variants.variant_of(state, submitted_id, submitted, settings);
         tasks.or_default(task).variant = Some(variant);
         Some(())
@@ -153,8 +156,8 @@ fn granted_amount(
     growable_amount(&mut resources, resource).copied()
 }
 
-/// Returns the amount for a second try: double `previous`, or the peak usage among the tasks of the
-/// same category if that is higher.
+/// Returns the amount for a second try: double `failed_amount`, or the peak usage among the tasks
+/// of the same category if that is higher.
 ///
 /// Only one try may exceed what the user requested. For example, if the user requested 4 GB but the
 /// task ran with only 3 GB, it gets 4 GB, then 8 GB, and then no further try (`None`).
@@ -162,16 +165,16 @@ fn wanted_amount(
     variants: &Variants,
     submitted: &Template,
     resource: Resource,
-    previous: u64,
+    failed_amount: u64,
 ) -> Option<u64> {
     let requested = *growable_amount(&mut { submitted.resources }, resource)?;
-    if requested > 0 && previous > requested {
+    if requested > 0 && failed_amount > requested {
         return None;
     }
     let usage = variants.usage_of(&submitted.category);
     let peak = usage.map_or(0, |usage| usage.greatest(resource));
-    let wanted = previous.saturating_mul(2).max(peak);
-    Some(if previous < requested {
+    let wanted = failed_amount.saturating_mul(2).max(peak);
+    Some(if failed_amount < requested {
         wanted.min(requested)
     } else {
         wanted

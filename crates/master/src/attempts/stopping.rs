@@ -37,7 +37,7 @@ impl StoppingTasks {
     }
 
     /// Stops tracking the tasks that have ended, lost their attempt or missed their deadline.
-    /// Returns those that still have no outcome.
+    /// Returns only the dropped tasks that have no outcome yet.
     pub(super) fn take_finished(
         &mut self,
         now: Time,

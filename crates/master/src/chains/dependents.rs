@@ -309,8 +309,9 @@ impl DurableState {
             last,
             ref kind,
         } = dependency;
-        let retried = self.retries_in(dependency);
-        let retried = retried.filter(|task| !self.open.contains_key(task));
+        let ended_retries = self
+            .retries_in(dependency)
+            .filter(|task| !self.open.contains_key(task));
         let existing_ranges = self
             .numbering
             .issued_in((first, last))
@@ -326,7 +327,7 @@ impl DurableState {
                 // Skip tasks that were retried, because only the retry's outcome matters.
                 let originals = originals.filter(|task| self.latest_retry(*task) == *task);
                 originals
-                    .chain(retried)
+                    .chain(ended_retries)
                     .find(|task| self.end_state(*task) != KnownState::Done)
             }
             DependencyKind::Failed => {
@@ -399,13 +400,13 @@ pub(crate) fn give_outputs(
     {
         return Err(Failure::TooMuchOutput);
     }
-    let template = open.template;
+    let template_id = open.template;
     let digests = new_inputs
         .iter()
         .flat_map(|input| &input.files)
         .map(|input| input.file.digest);
     for digest in digests.filter(|digest| state.site_outputs.contains_key(digest)) {
-        classes.place_near_outputs(template);
+        classes.place_near_outputs(template_id);
         intermediate_outputs.add_reader(digest);
     }
     journal.record_before_assignments(MasterEvent::Received(task, new_inputs), out);

@@ -129,16 +129,18 @@ pub(crate) fn missing_site_output(
     };
     // Two inputs can have this name: one received from a predecessor, and one submitted by the
     // user. The received input takes precedence, even if the submitted file is also a site output.
-    let received = state
+    let received_files = state
         .open
         .get(&task)?
         .body
         .made_inputs()
         .iter()
         .flat_map(|received| &received.files);
-    let mut received = received.filter(|input| input.name == *name).peekable();
-    let input = if received.peek().is_some() {
-        received.find(may_recover)
+    let mut received_with_name = received_files
+        .filter(|input| input.name == *name)
+        .peekable();
+    let input = if received_with_name.peek().is_some() {
+        received_with_name.find(may_recover)
     } else {
         state.inputs(task).find(may_recover)
     };

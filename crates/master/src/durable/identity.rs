@@ -120,9 +120,10 @@ impl DurableState {
         // `dependent_in_copy` lists the tasks whose inputs were not final when the state was
         // copied. Drop the ranges that have finished. If this start is from a copy, add the tasks
         // whose inputs are not final now.
-        let earlier = self.dependent_in_copy.ranges();
-        let open = earlier.filter(|(first, last)| self.open.count(*first..=*last) > 0);
-        let mut dependent: TaskSet = open.collect();
+        let old_ranges = self.dependent_in_copy.ranges();
+        let unfinished_ranges =
+            old_ranges.filter(|(first, last)| self.open.count(*first..=*last) > 0);
+        let mut dependent: TaskSet = unfinished_ranges.collect();
         if new.skipped_tasks > 0 {
             self.starts.copy_epoch = self.epoch;
             let not_final = self

@@ -159,8 +159,8 @@ impl Lineage {
 
     /// Records a task's outcome. `is_kept` says which of its outputs a site keeps.
     ///
-    /// For a recomputation, returns the outputs that the task did not reproduce, and what it
-    /// produced instead.
+    /// Returns `Some` only if the task is a recomputation. The value lists the outputs that the
+    /// task failed to reproduce, and the outputs that it left at its site.
     pub(crate) fn record_outcome(
         &mut self,
         outcome: &Outcome,
@@ -202,17 +202,17 @@ impl Lineage {
             .and_then(|progress| progress.recomputes);
         let original_as_reader =
             original.filter(|_| run_result.outputs.iter().any(is_sent_to_master));
-        let outputs: Vec<Digest> = run_result
+        let kept_outputs: Vec<Digest> = run_result
             .staying()
             .map(|file| file.digest)
             .filter(is_kept)
             .collect();
-        if !outputs.is_empty() && run_result.result.is_ok() {
+        if !kept_outputs.is_empty() && run_result.result.is_ok() {
             let maker = Maker {
                 template: Arc::clone(template),
                 body,
                 wall: run_result.measured.wall,
-                outputs,
+                outputs: kept_outputs,
             };
             self.add_maker(
                 outcome.task,
@@ -399,7 +399,7 @@ impl Lineage {
 
     /// Appends the lineage to a snapshot.
     pub(crate) fn add_to_snapshot(&self, parts: &mut Vec<StatePart>) {
-        let made = |(task, maker): &(&TaskId, &Maker)| {
+        let to_stored = |(task, maker): &(&TaskId, &Maker)| {
             let made = MadeOutputs {
                 body: maker.body.clone(),
                 wall: maker.wall,
@@ -412,7 +412,9 @@ impl Lineage {
             let Some((_, first)) = same_template.first() else {
                 continue;
             };
-            let batches = cut(same_template.iter().map(made), |(_, made)| made.weight());
+            let batches = cut(same_template.iter().map(to_stored), |(_, made)| {
+                made.weight()
+            });
             let template = || Arc::clone(&first.template);
             let batches = batches.into_iter();
             parts.extend(batches.map(|makers| StatePart::Makers(template(), makers)));

@@ -113,49 +113,50 @@ impl RecordedState for DurableState {
 impl DurableState {
     /// Returns the records of the whole state, in the order in which they must be applied.
     fn snapshot_records(&self) -> impl Iterator<Item = MasterEvent> {
-        let mut parts = vec![StatePart::Counters(Counters {
+        // The order is `first_parts`, the tasks, `last_parts`. The tasks are in neither list,
+        // because that would copy all of them at once.
+        let mut first_parts = vec![StatePart::Counters(Counters {
             master: self.master,
             epoch: self.epoch,
             submitted: self.submitted,
             delivered: self.delivered,
             template_count: self.template_count,
         })];
-        parts.push(StatePart::Identity(
+        first_parts.push(StatePart::Identity(
             self.numbering.clone(),
             self.starts.clone(),
         ));
         let batches = cut(self.dependent_in_copy.ranges(), |_| ITEM_BYTES).into_iter();
-        parts.extend(batches.map(StatePart::DependentInCopy));
+        first_parts.extend(batches.map(StatePart::DependentInCopy));
         let ends = self.unsuccessful.parts_of((TaskId(1), TaskId(u64::MAX)));
-        parts.extend(cut(ends, |_| ITEM_BYTES).into_iter().map(StatePart::Ends));
+        first_parts.extend(cut(ends, |_| ITEM_BYTES).into_iter().map(StatePart::Ends));
         let templates = self.templates.iter();
         let templates = templates.map(|(id, shared)| (*id, Arc::clone(&shared.template)));
         let batches = cut(templates, |(_, template)| template.weight() + ITEM_BYTES);
-        parts.extend(batches.into_iter().map(StatePart::Templates));
-        // The final order is `first_parts`, then the tasks, then the parts collected below. The
-        // tasks are not put into `parts`, because that would copy all of them at once.
-        let first_parts = std::mem::take(&mut parts).into_iter();
+        first_parts.extend(batches.into_iter().map(StatePart::Templates));
+        let mut last_parts = Vec::new();
         let batches = cut(self.failed.retried(), |_| ITEM_BYTES).into_iter();
-        parts.extend(batches.map(StatePart::Retried));
+        last_parts.extend(batches.map(StatePart::Retried));
         let sessions = self.sessions.iter().map(|(id, session)| (*id, *session));
         let batches = cut(sessions, |_| ITEM_BYTES).into_iter();
-        parts.extend(batches.map(StatePart::Sessions));
+        last_parts.extend(batches.map(StatePart::Sessions));
         let outputs = self.site_outputs.iter();
         let outputs = outputs.map(|(digest, output)| (*digest, output.clone()));
         let batches = cut(outputs, |_| OUTPUT_BYTES).into_iter();
-        parts.extend(batches.map(StatePart::SiteOutputs));
+        last_parts.extend(batches.map(StatePart::SiteOutputs));
         let batches = cut(self.surplus_copies.iter().cloned(), |_| OUTPUT_BYTES).into_iter();
-        parts.extend(batches.map(StatePart::SurplusCopies));
-        self.lineage.add_to_snapshot(&mut parts);
-        parts.extend(self.submits.save().map(StatePart::Submit));
-        self.add_output_parts(&mut parts);
+        last_parts.extend(batches.map(StatePart::SurplusCopies));
+        self.lineage.add_to_snapshot(&mut last_parts);
+        last_parts.extend(self.submits.save().map(StatePart::Submit));
+        self.add_output_parts(&mut last_parts);
         let submitters = { self.submitters.iter() }
             .map(|range| MasterEvent::SubmittedBy(range.first, range.last, range.submitter));
         let drained = (!self.drains.is_empty()).then(|| MasterEvent::Drained(self.drains.clone()));
         let ended_sessions = cut(self.ended_sessions.iter().copied(), |_| ITEM_BYTES).into_iter();
         let lease_holders = self.lessees.iter().cloned().map(MasterEvent::Leased);
-        let parts = first_parts.chain(self.task_parts()).chain(parts);
+        let parts = first_parts.into_iter().chain(self.task_parts());
         parts
+            .chain(last_parts)
             .map(MasterEvent::Restored)
             .chain(self.control_records().chain(submitters))
             .chain(ended_sessions.map(MasterEvent::SessionsEnded))

@@ -463,12 +463,13 @@ impl DurableState {
                 bytes: file.bytes,
             };
             self.lineage.note_kept(file.digest);
-            let previous = self.site_outputs.insert(file.digest, output);
+            let replaced = self.site_outputs.insert(file.digest, output);
             // Record the previous holder's copy as redundant. Skip this if the file moved to the
             // master, because the site is then connected and is told immediately.
-            let previous = previous.filter(|_| peer.role != muster_proto::peer::Role::Master);
-            let previous = previous.map(|output| (output.holder, file.digest));
-            self.surplus_copies.extend(previous);
+            let surplus_copy = replaced
+                .filter(|_| peer.role != muster_proto::peer::Role::Master)
+                .map(|output| (output.holder, file.digest));
+            self.surplus_copies.extend(surplus_copy);
             self.surplus_copies.remove(&(peer.clone(), file.digest));
         }
     }
@@ -537,23 +538,23 @@ impl DurableState {
             self.note_key_inputs(outcome.task);
         }
         self.fan_ins.forget(outcome.task);
-        let Some(task) = self.open.remove(&outcome.task) else {
+        let Some(open_task) = self.open.remove(&outcome.task) else {
             return;
         };
-        self.open_weight -= task.body.weight();
-        self.destinations.remove(&task.body);
+        self.open_weight -= open_task.body.weight();
+        self.destinations.remove(&open_task.body);
         self.outdated.remove(&outcome.task);
         self.held.remove(outcome.task);
         self.reserves.remove(&[outcome.task]);
         if !self.successors.is_empty() {
-            self.forget_predecessors(outcome.task, task.body.lease_ahead());
+            self.forget_predecessors(outcome.task, open_task.body.lease_ahead());
             self.update_successor_bases(outcome);
         }
         let is_failed = !outcome.is_done() && !outcome.is_cancelled();
-        let retryable = task_to_retry(&task, outcome);
-        self.remove_references(task.body.files());
-        let shared = &self.templates[&task.template];
-        let output_dir = task
+        let retryable = task_to_retry(&open_task, outcome);
+        self.remove_references(open_task.body.files());
+        let shared = &self.templates[&open_task.template];
+        let output_dir = open_task
             .body
             .output_dir
             .as_ref()
@@ -563,7 +564,7 @@ impl DurableState {
             self.recomputed.add_reader(**mixed);
         }
         // If this task is a recomputation, `producer` is the user's task that it reruns.
-        let producer = task
+        let producer = open_task
             .body
             .progress
             .as_ref()
@@ -572,7 +573,7 @@ impl DurableState {
             self.failure_counts.add_failure(&shared.template);
         }
         let is_batch_job = shared.template.batch_job.is_some();
-        let mut body = without_attempts(task.body);
+        let mut body = without_attempts(open_task.body);
         // Drop the destinations, so that a recomputation does not overwrite files in site storage.
         body.destinations.clear();
         let is_kept = |digest: &Digest| self.site_outputs.contains_key(digest);
@@ -599,7 +600,7 @@ impl DurableState {
             }
         }
         // Release the template last, because `keep_failed` above may still need it.
-        self.remove_template_ref(task.template);
+        self.remove_template_ref(open_task.template);
     }
 
     fn add_overlapped(&mut self, task: TaskId) {

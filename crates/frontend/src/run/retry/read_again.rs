@@ -303,7 +303,14 @@ fn find_missing_input<'a>(
         ensemble.template(files).ok()?,
         ensemble.tasks(files, row..row + 1).ok()?,
     );
-    let task_inputs = tasks.value.iter().flat_map(|task| &task.inputs);
-    let inputs = task_inputs.chain(&template.value.inputs);
-    missing.find(|name| !inputs.clone().any(|input| input.name.to_string() == **name))
+    let rebuilt_inputs = tasks
+        .value
+        .iter()
+        .flat_map(|task| &task.inputs)
+        .chain(&template.value.inputs);
+    missing.find(|name| {
+        !rebuilt_inputs
+            .clone()
+            .any(|input| input.name.to_string() == **name)
+    })
 }
