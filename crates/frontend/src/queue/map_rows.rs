@@ -83,8 +83,8 @@ impl MapRows {
 
     /// Adds downloaded results, each paired with its queue number, to the maps' records.
     ///
-    /// `write_failures` lists the files that could not be written. For each affected task, returns the
-    /// directory in which they were saved instead, or `None` if only the master has them.
+    /// `write_failures` lists each task's files that could not be written. Returns a fallback
+    /// directory for each of these tasks, which is `None` if only the master has the files.
     pub(super) async fn add_results(
         &self,
         client: &Client,
@@ -94,7 +94,7 @@ impl MapRows {
     ) -> BTreeMap<TaskId, Option<PathBuf>> {
         let rows = results.filter_map(|(number, (outcome, streams))| {
             let (run, row) = self.lock().remove(&number)?;
-            let write_failures = write_failures
+            let unplaced = write_failures
                 .get(&outcome.task)
                 .cloned()
                 .unwrap_or_default();
@@ -105,7 +105,7 @@ impl MapRows {
                     outcome,
                     streams,
                     files: places.take_files(outcome.task),
-                    unplaced: write_failures,
+                    unplaced,
                 },
             ))
         });

@@ -1,4 +1,8 @@
-//! Converts the inputs that an application specifies (`NewInput`) into a task's hashed input files.
+//! Hashes the inputs of a task and prepares their upload.
+//!
+//! The application describes each input with a *spec* (`NewInput`). A spec becomes one or more
+//! *files* (`InputFile`), each a name and a digest in the task's body. A file whose contents are on
+//! this host also has an *upload* (`QueueInput`), which holds its local path.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -17,12 +21,12 @@ use crate::describe::sandbox_name::outside_relative_name;
 use crate::describe::url_inputs::{UrlInputs, parse_url};
 use crate::local::scratch::Scratch;
 
-/// The inputs of a queue's tasks.
+/// Prepares the inputs of all tasks of one queue.
 #[derive(Debug)]
 pub struct TaskInputs {
-    /// Inputs from files and memory.
+    /// Caches the digests of local files, and holds in-memory data until it is uploaded.
     pub inputs: Arc<Mutex<QueueInputs>>,
-    /// Inputs from URLs.
+    /// Downloads the inputs that are URLs.
     pub url_inputs: Arc<UrlInputs>,
 }
 
@@ -39,18 +43,17 @@ impl TaskInputs {
         })
     }
 
-    /// Hashes a task's inputs. Returns a task body with these inputs, and the inputs whose data is
-    /// on this host.
+    /// Hashes a task's inputs. Returns a task body that lists the files, and the task's uploads.
     ///
     /// # Errors
     /// Fails if an input cannot be read, or a name or kind is invalid.
     pub fn add(
         &self,
-        mut task_inputs: Vec<NewInput>,
+        mut specs: Vec<NewInput>,
         excluded: &ExcludedPaths,
     ) -> Result<(TaskBody, Vec<QueueInput>), CallError> {
         // Download each URL, and continue with the path of the local copy.
-        for NewInput { source, .. } in &mut task_inputs {
+        for NewInput { source, .. } in &mut specs {
             if let InputSource::Path(path) | InputSource::Software(path) = source
                 && let Some(url) = path.to_str().and_then(parse_url)
             {
@@ -58,51 +61,51 @@ impl TaskInputs {
                 *path = fetched.map_err(|error| FileError::new(&*path, error))?.path;
             }
         }
-        let archived = take_archived(&mut task_inputs);
-        let mut inputs = self.lock();
-        let mut files = Vec::with_capacity(task_inputs.len());
+        let archived = take_archived(&mut specs);
+        let mut cache = self.lock();
+        let mut files = Vec::with_capacity(specs.len());
         let mut body = TaskBody::default();
-        let mut local_inputs: Vec<QueueInput> = Vec::with_capacity(task_inputs.len());
-        let result = task_inputs.into_iter().try_for_each(|input| {
-            let new_files = match &input {
+        let mut uploads: Vec<QueueInput> = Vec::with_capacity(specs.len());
+        let result = specs.into_iter().try_for_each(|spec| {
+            let added = match &spec {
                 NewInput {
                     source: InputSource::Path(path) | InputSource::Named(path),
                     kind: None,
                     ..
-                } if path.is_dir() => add_directory(&mut inputs, path, name_of(&input)?, excluded)?,
+                } if path.is_dir() => add_directory(&mut cache, path, name_of(&spec)?, excluded)?,
                 NewInput {
                     source: InputSource::Software(_),
                     ..
                 } => {
-                    let (file, input) = add_input(&mut inputs, input)?;
+                    let (file, upload) = add_input(&mut cache, spec)?;
                     body.software = Some(Box::new(file));
-                    local_inputs.extend(input);
+                    uploads.extend(upload);
                     Vec::new()
                 }
-                _ => vec![add_input(&mut inputs, input)?],
+                _ => vec![add_input(&mut cache, spec)?],
             };
-            for (file, input) in new_files {
+            for (file, upload) in added {
                 files.push(file);
-                local_inputs.extend(input);
+                uploads.extend(upload);
             }
             Ok(())
         });
         let result = result.and_then(|()| {
             archived.iter().try_for_each(|entries| {
-                let (name, archive) = (root_path(), inputs.add_archive(entries)?);
+                let (name, archive) = (root_path(), cache.add_archive(entries)?);
                 let (file, kind) = (archive.file, archive.kind);
                 files.push(InputFile { name, file, kind });
-                local_inputs.push(archive);
+                uploads.push(archive);
                 Ok(())
             })
         });
         let result = result.and_then(|()| check_names(&mut files));
         if let Err(error) = result {
-            inputs.release_buffers(buffers(&local_inputs));
+            cache.release_buffers(buffers(&uploads));
             return Err(error);
         }
         body.inputs = files.into();
-        Ok((body, local_inputs))
+        Ok((body, uploads))
     }
 
     /// Releases the in-memory buffers of a task that is not submitted.
@@ -115,28 +118,28 @@ impl TaskInputs {
     }
 }
 
-/// Returns the digests of inputs that came from memory.
-pub fn buffers(inputs: &[QueueInput]) -> Vec<Digest> {
-    let buffers = inputs.iter().filter(|input| input.is_buffer);
-    buffers.map(|input| input.file.digest).collect()
+/// Returns the digests of the uploads that came from memory.
+pub fn buffers(uploads: &[QueueInput]) -> Vec<Digest> {
+    let buffers = uploads.iter().filter(|upload| upload.is_buffer);
+    buffers.map(|upload| upload.file.digest).collect()
 }
 
-/// If a task has too many inputs to list individually, removes the smaller files and returns them
-/// grouped into archives.
-fn take_archived(inputs: &mut Vec<NewInput>) -> Vec<Vec<ArchiveEntry>> {
-    let total_name_bytes: usize = inputs.iter().map(|input| input.name.len()).sum();
-    if inputs.len() <= LISTED_FILES_MAX && total_name_bytes <= LISTED_BYTES_MAX {
+/// If a task has too many inputs to list individually, removes the smaller files from `specs` and
+/// returns them grouped into archives.
+fn take_archived(specs: &mut Vec<NewInput>) -> Vec<Vec<ArchiveEntry>> {
+    let total_name_bytes: usize = specs.iter().map(|spec| spec.name.len()).sum();
+    if specs.len() <= LISTED_FILES_MAX && total_name_bytes <= LISTED_BYTES_MAX {
         return Vec::new();
     }
     // Two inputs with the same name are not archived, so that `check_names` can compare their
     // contents. Their name maps to `None`.
     let mut by_name: BTreeMap<Vec<u8>, Option<LocalFile>> = BTreeMap::new();
-    let name_bytes = |input: &NewInput| Some(name_of(input).ok()?.as_bytes().into_owned());
-    for input in inputs.iter() {
-        let Some(name) = name_bytes(input) else {
+    let name_bytes = |spec: &NewInput| Some(name_of(spec).ok()?.as_bytes().into_owned());
+    for spec in specs.iter() {
+        let Some(name) = name_bytes(spec) else {
             continue;
         };
-        let file = local_file(input, &name);
+        let file = local_file(spec, &name);
         by_name
             .entry(name)
             .and_modify(|existing| *existing = None)
@@ -145,18 +148,18 @@ fn take_archived(inputs: &mut Vec<NewInput>) -> Vec<Vec<ArchiveEntry>> {
     let archived =
         DirectoryFiles::split_by_size(by_name.into_values().flatten().collect()).archived;
     let packed = BTreeSet::from_iter(archived.iter().flatten().map(ArchiveEntry::name));
-    inputs.retain(|input| !name_bytes(input).is_some_and(|name| packed.contains(&name[..])));
+    specs.retain(|spec| !name_bytes(spec).is_some_and(|name| packed.contains(&name[..])));
     archived
 }
 
 /// Returns the input as a `LocalFile` if it can be archived: a regular local file whose name is
 /// inside the task's directory.
-fn local_file(input: &NewInput, name: &[u8]) -> Option<LocalFile> {
-    let (InputSource::Path(path) | InputSource::Named(path)) = &input.source else {
+fn local_file(spec: &NewInput, name: &[u8]) -> Option<LocalFile> {
+    let (InputSource::Path(path) | InputSource::Named(path)) = &spec.source else {
         return None;
     };
     let metadata = path.metadata().ok()?;
-    (metadata.is_file() && input.kind.is_none() && !name.starts_with(b"../")).then(|| LocalFile {
+    (metadata.is_file() && spec.kind.is_none() && !name.starts_with(b"../")).then(|| LocalFile {
         name: name.to_vec(),
         path: path.clone(),
         bytes: metadata.len(),
@@ -167,16 +170,17 @@ fn root_path() -> RelPath {
     RelPath::new(HERE).expect("the directory itself is a path")
 }
 
-/// Adds the contents of the directory `path` under the name `dir_name`.
+/// Hashes the contents of the directory `path`, which the task sees as `dir_name`. Returns each
+/// file with its upload.
 fn add_directory(
-    inputs: &mut QueueInputs,
+    cache: &mut QueueInputs,
     path: &Path,
     dir_name: RelPath,
     excluded: &ExcludedPaths,
 ) -> Result<Vec<(InputFile, Option<QueueInput>)>, CallError> {
-    let entries = inputs.add_directory(path, excluded);
+    let entries = cache.add_directory(path, excluded);
     let entries = entries.map_err(|error| FileError::new(path, error))?;
-    let files = entries.into_iter().map(|(relative_name, input)| {
+    let files = entries.into_iter().map(|(relative_name, upload)| {
         let name = match relative_name.as_str() {
             "" => dir_name.clone(),
             relative_name => {
@@ -185,8 +189,8 @@ fn add_directory(
                     .map_err(|reason| CallError::invalid(format!("{name:?}: {reason}")))?
             }
         };
-        let (file, kind) = (input.file, input.kind);
-        Ok((InputFile { name, file, kind }, Some(input)))
+        let (file, kind) = (upload.file, upload.kind);
+        Ok((InputFile { name, file, kind }, Some(upload)))
     });
     files.collect()
 }
@@ -216,37 +220,38 @@ fn check_names(files: &mut Vec<InputFile>) -> Result<(), CallError> {
 
 /// Returns an input's path relative to the task's directory. Only a file that the command names
 /// (`InputSource::Named`) may have a path that starts with `..`.
-fn name_of(input: &NewInput) -> Result<RelPath, CallError> {
-    let is_named = matches!(input.source, InputSource::Named(_));
+fn name_of(spec: &NewInput) -> Result<RelPath, CallError> {
+    let is_named = matches!(spec.source, InputSource::Named(_));
     let outside_name = is_named
-        .then(|| outside_relative_name(&input.name))
+        .then(|| outside_relative_name(&spec.name))
         .flatten();
-    outside_name.map_or_else(|| parse_name(&input.name), Ok)
+    outside_name.map_or_else(|| parse_name(&spec.name), Ok)
 }
 
-/// Adds an input. The second value is `None` if its contents are not on this host.
+/// Hashes one input, and returns its file and its upload. A reference to a file at a site has no
+/// upload.
 fn add_input(
-    inputs: &mut QueueInputs,
-    input: NewInput,
+    cache: &mut QueueInputs,
+    spec: NewInput,
 ) -> Result<(InputFile, Option<QueueInput>), CallError> {
-    let (name, NewInput { source, kind, .. }) = (name_of(&input)?, input);
-    let input = match source {
+    let (name, NewInput { source, kind, .. }) = (name_of(&spec)?, spec);
+    let upload = match source {
         InputSource::Piece(path, (first, last)) => {
-            let added = inputs.add_piece(&path, first, last);
+            let added = cache.add_piece(&path, first, last);
             added.map_err(|error| FileError::new(&path, error))?
         }
-        InputSource::Bytes(bytes) => inputs.add_bytes(&bytes)?,
+        InputSource::Bytes(bytes) => cache.add_bytes(&bytes)?,
         InputSource::Path(path) | InputSource::Named(path) | InputSource::Software(path) => {
             // The path may really be a reference to another task's output that is kept at a site.
             if let Some(file) = path.to_str().and_then(FileRef::of_reference) {
                 let kind = kind.unwrap_or(InputKind::Data);
                 return Ok((InputFile { name, file, kind }, None));
             }
-            inputs
+            cache
                 .add_file(&path)
                 .map_err(|error| FileError::new(&path, error))?
         }
     };
-    let (file, kind) = (input.file, kind.unwrap_or(input.kind));
-    Ok((InputFile { name, file, kind }, Some(input)))
+    let (file, kind) = (upload.file, kind.unwrap_or(upload.kind));
+    Ok((InputFile { name, file, kind }, Some(upload)))
 }

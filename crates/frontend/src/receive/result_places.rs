@@ -314,12 +314,11 @@ impl ResultPlaces {
             }
             Verdict::Replace => {}
         }
-        let mut name = name.to_vec();
-        let requested_path = path;
-        let mut path = path.to_owned();
+        let mut chosen_name = name.to_vec();
+        let mut chosen_path = path.to_owned();
         if reason.is_some() {
-            name = name_with_task_suffix(&name, task);
-            path.set_file_name(OsStr::from_bytes(&name));
+            chosen_name = name_with_task_suffix(name, task);
+            chosen_path.set_file_name(OsStr::from_bytes(&chosen_name));
         }
         let result = WrittenResult {
             task,
@@ -327,12 +326,12 @@ impl ResultPlaces {
             source,
             provenance: origin.provenance,
         };
-        let previous = state.recent_results.insert(key(&name), result);
+        let previous = state.recent_results.insert(key(&chosen_name), result);
         if let Some(reason) = reason.filter(|_| previous.is_none()) {
             state.notes.renamed.push(RenamedResult {
                 task,
-                requested_path: requested_path.to_owned(),
-                path: path.clone(),
+                requested_path: path.to_owned(),
+                path: chosen_path.clone(),
                 reason,
             });
         }
@@ -341,11 +340,11 @@ impl ResultPlaces {
             None | Some(RenameReason::SameName(_) | RenameReason::Interrupted)
         );
         state.files.entry(task).or_default().push(PlacedFile {
-            path,
+            path: chosen_path,
             digest: truncate_digest(digest),
-            requested_path: is_displaced.then(|| requested_path.to_owned()),
+            requested_path: is_displaced.then(|| path.to_owned()),
         });
-        Ok(name)
+        Ok(chosen_name)
     }
 
     fn lock(&self) -> MutexGuard<'_, PlacementState> {

@@ -96,8 +96,7 @@ impl UndeliveredResults {
         output_dir: &PlaceholderText,
         numbers: &BTreeSet<u64>,
     ) -> MatchedResults {
-        // Maps a command line to the positions in `ensemble` of the tasks that run it.
-        let mut positions: HashMap<String, Vec<u64>> = HashMap::new();
+        let mut positions_by_command: HashMap<String, Vec<u64>> = HashMap::new();
         if !self.results.is_empty() {
             for position in numbers
                 .iter()
@@ -110,7 +109,7 @@ impl UndeliveredResults {
                 if command == ensemble.given_command_of(position)
                     && let Ok(argv) = Argv::new(&command)
                 {
-                    positions
+                    positions_by_command
                         .entry(argv.as_str().to_owned())
                         .or_default()
                         .push(position);
@@ -119,11 +118,11 @@ impl UndeliveredResults {
         }
         let (mut results, mut files) = (Vec::new(), Vec::new());
         for (argv, run_result) in &self.results {
-            let positions = positions
+            let candidates = positions_by_command
                 .get_mut(argv.as_str())
                 .filter(|_| run_result.result.is_ok());
             let Some((position, positions)) =
-                positions.and_then(|positions| Some((*positions.last()?, positions)))
+                candidates.and_then(|positions| Some((*positions.last()?, positions)))
             else {
                 continue;
             };

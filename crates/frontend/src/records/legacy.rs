@@ -39,18 +39,18 @@ pub(crate) use versions::{OldVersions, upgrade_task_entry};
 /// Reads the old list of the tasks that were submitted to `master`, and converts it to entries of
 /// the current index.
 pub(super) fn index_entries(master: MasterId) -> Result<Vec<IndexEntry>, CommandError> {
-    let (dir, mut entries) = (
+    let (master_dir, mut entries) = (
         path_of("submitted", &format!("{:016x}", master.0))?,
         Vec::new(),
     );
-    lines::read(&dir.join("tasks.jsonl"), 0, &mut |line: Value| {
+    lines::read(&master_dir.join("tasks.jsonl"), 0, &mut |line: Value| {
         // A *part* is a range of submitted tasks. Its `output_dirs` are either `listed` in another
         // file, one per task, or `common` to all its tasks.
-        let dirs = line["part"]["output_dirs"].clone();
-        match (serde_json::from_value(line), dirs["listed"].as_str()) {
+        let output_dirs = line["part"]["output_dirs"].clone();
+        match (serde_json::from_value(line), output_dirs["listed"].as_str()) {
             (Ok(IndexEntry::Part(part)), Some(file)) => {
                 let task_dirs: Vec<String> =
-                    serde_json::from_slice(&fs::read(dir.join(file)).unwrap_or_default())
+                    serde_json::from_slice(&fs::read(master_dir.join(file)).unwrap_or_default())
                         .unwrap_or_default();
                 let single_task_part = |(task, dir)| SubmitRange {
                     range: (task, task),
@@ -65,7 +65,7 @@ pub(super) fn index_entries(master: MasterId) -> Result<Vec<IndexEntry>, Command
                 );
             }
             (Ok(IndexEntry::Part(part)), None) => {
-                let output_dir = dirs["common"].as_str().map(str::to_owned);
+                let output_dir = output_dirs["common"].as_str().map(str::to_owned);
                 entries.push(IndexEntry::Part(SubmitRange { output_dir, ..part }));
             }
             (other, _) => entries.extend(other),

@@ -483,7 +483,7 @@ impl SubmittedTasks {
         self.range_containing(client, task)?.at
     }
 
-    /// Returns the tasks in a range that the master has lost, unless the loss has been reported.
+    /// Returns the lost tasks in `submitted` that the user has not been told about.
     fn unreported_losses(&self, submitted: &SubmitRange, numbering: &Numbering) -> Vec<TaskRange> {
         let lost = submitted.lost(numbering);
         match self.reported.get(&submitted.incarnation) {

@@ -47,7 +47,7 @@ pub(super) struct Comparison<'a> {
     /// written any file that is newer.
     unfinished_since: Option<FileTime>,
     /// Reads the current fingerprints of the tasks' files.
-    versions: Fingerprinter,
+    fingerprinter: Fingerprinter,
     /// Checks records of release 0.4, which have one digest for all inputs and no fingerprints.
     old_versions: OldVersions,
     /// The current state of the files that all tasks share.
@@ -87,7 +87,7 @@ impl<'a> Comparison<'a> {
         earlier: &'a EarlierRuns,
         identities: HashSet<u64>,
     ) -> Comparison<'a> {
-        let (ensemble, start, mut versions) = (
+        let (ensemble, start, mut fingerprinter) = (
             &*plan.ensemble,
             &plan.start,
             Fingerprinter::new(&plan.start),
@@ -95,7 +95,7 @@ impl<'a> Comparison<'a> {
         let mut shared = if identities.is_empty() {
             FileSet::default()
         } else {
-            versions.read(ensemble, None)
+            fingerprinter.read(ensemble, None)
         };
         ensemble.add_site_digests(&mut shared);
         let histories = || identities.iter().map(|identity| &earlier.tasks[identity]);
@@ -123,7 +123,7 @@ impl<'a> Comparison<'a> {
             start,
             earlier,
             planned_identities: identities,
-            versions,
+            fingerprinter,
         }
     }
 
@@ -164,9 +164,12 @@ impl<'a> Comparison<'a> {
         let changes = self.changes(task, has_legacy_digest);
         if state == EarlierTask::Succeeded
             && (has_legacy_digest
-                && !self
-                    .old_versions
-                    .is_current(&self.versions, self.ensemble, position, outcome)
+                && !self.old_versions.is_current(
+                    &self.fingerprinter,
+                    self.ensemble,
+                    position,
+                    outcome,
+                )
                 || changes
                     .iter()
                     .flat_map(|list| list.iter())
@@ -494,7 +497,7 @@ impl<'a> Comparison<'a> {
             &self.earlier.runs[task.submitted.run],
             &task.submitted.planned,
         );
-        let mut task_files = self.versions.read(self.ensemble, Some(task.position));
+        let mut task_files = self.fingerprinter.read(self.ensemble, Some(task.position));
         self.ensemble.add_site_digests(&mut task_files);
         // Records of release 0.4 have no fingerprints, so fall back to comparing timestamps.
         let since = task
@@ -560,7 +563,10 @@ impl<'a> Comparison<'a> {
             let old_fingerprint = recorded
                 .and_then(|recorded| recorded.inputs.get(name))
                 .map_or(MISSING, |old_input| old_input.fingerprint);
-            let is_listed_dir = self.versions.directories.contains_key(&input.fingerprint)
+            let is_listed_dir = self
+                .fingerprinter
+                .directories
+                .contains_key(&input.fingerprint)
                 || input.fingerprint == MISSING
                     && self.earlier.directories.contains_key(&old_fingerprint);
             if [old_fingerprint, input.fingerprint].contains(&UNCOMPARED)
@@ -602,7 +608,7 @@ impl<'a> Comparison<'a> {
             .get(&old_fingerprint)
             .unwrap_or(&empty);
         let current = self
-            .versions
+            .fingerprinter
             .directories
             .get(&directory.fingerprint)
             .unwrap_or(&empty);

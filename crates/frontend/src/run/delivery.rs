@@ -104,18 +104,19 @@ impl<'a> Delivery<'a> {
         let destinations = |task| routes[&task].destinations();
         let (places, master_use) = (&self.places, self.policy.master_use);
         let streams = download(client, &self.streams_dir, places, outcomes, destinations).await?;
-        let mut unplaced = self
+        let mut copies_by_task = self
             .unplaced
             .keep(client, master_use, places.take_unplaced(), outcomes)
             .await?;
         if let Some(warning) = client.take_restore_warning() {
             observer.observe(RunEvent::Diverged(warning))?;
         }
-        let (mut acknowledged, mut unplaced_tasks) = (Vec::new(), Vec::new());
+        // `unwritten` has the tasks with unplaced or unstored outputs.
+        let (mut acknowledged, mut unwritten) = (Vec::new(), Vec::new());
         for (outcome, streams) in outcomes.iter().zip(streams) {
             let (id, route) = (outcome.task, &routes[&outcome.task]);
             // `Some` if the task has unplaced outputs. It holds their local copies, if any.
-            let unplaced_copies = unplaced.remove(&id);
+            let unplaced_copies = copies_by_task.remove(&id);
             let task = DeliveredTask {
                 outcome,
                 output_dir: &route.dir,
@@ -136,11 +137,11 @@ impl<'a> Delivery<'a> {
             let files = self.take_files(&task, &mut recorder)?;
             // A shared master outlives this command, so it can keep a result with unplaced outputs.
             if self.policy.master_use == MasterUse::Shared && self.unplaced.tasks.contains(id) {
-                unplaced_tasks.extend(client.identify(id));
+                unwritten.extend(client.identify(id));
             } else {
                 acknowledged.push(id);
                 let unstored = super::unstored::kept_outputs(outcome);
-                unplaced_tasks.extend(unstored.as_ref().and(client.identify(id)));
+                unwritten.extend(unstored.as_ref().and(client.identify(id)));
                 let copies = unplaced_copies.flatten().filter(|_| outcome.is_done());
                 recorder.add(route.place, &task, &streams, files, copies.or(unstored));
             }
@@ -156,8 +157,8 @@ impl<'a> Delivery<'a> {
             self.received.insert(id);
         }
         observer.observe(RunEvent::Flush)?;
-        if !unplaced_tasks.is_empty() {
-            recorder.records.submitted.note_unplaced(unplaced_tasks);
+        if !unwritten.is_empty() {
+            recorder.records.submitted.note_unplaced(unwritten);
         }
         for warning in join_blocking(spawn_blocking(move || recorder.write())).await {
             observer.observe(RunEvent::Warning(warning))?;

@@ -172,12 +172,12 @@ async fn resume(
     let decide = move || {
         resume
             .decide(&mut plan, &LoggedEnds::default())
-            .map(|kept| (kept, plan))
+            .map(|notes| (notes, plan))
     };
-    let (kept, plan) = join_blocking(spawn_blocking(decide)).await?;
-    warnings.0.extend(kept.save_overwritten(false)?);
-    warnings.0.extend(kept.warnings());
-    kept.unnamed.mark_reported()?;
+    let (notes, plan) = join_blocking(spawn_blocking(decide)).await?;
+    warnings.0.extend(notes.save_overwritten(false)?);
+    warnings.0.extend(notes.warnings());
+    notes.unnamed.mark_reported()?;
     Ok(plan)
 }
 

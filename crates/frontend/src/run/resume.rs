@@ -402,12 +402,12 @@ impl Resume {
             kept_counts,
             ..
         } = decision;
-        let mut kept = comparison.findings;
-        kept.unnamed =
+        let mut notes = comparison.findings;
+        notes.unnamed =
             UnnamedChanges::find(plan, &self.earlier, &comparison.related_runs, &kept_counts)?;
-        kept.has_blocked_output =
+        notes.has_blocked_output =
             self.stored_outputs.has_changed && self.mode == Resumed::Unchanged;
-        kept.warnings.append(&mut self.stored_outputs.warnings);
+        notes.warnings.append(&mut self.stored_outputs.warnings);
         adoption.with_dependents.extend(
             self.earlier
                 .runs
@@ -424,7 +424,7 @@ impl Resume {
         }
         plan.adoption = adoption;
         plan.ensemble_mut().skip(skipped);
-        Ok(kept)
+        Ok(notes)
     }
 }
 
@@ -499,11 +499,11 @@ impl Decision<'_> {
             history.inspect(|history| self.recover(position, history));
             return false;
         }
-        let kept = &mut self.comparison.findings;
-        kept.edited.extend(edited);
-        kept.failed += u64::from(state == EarlierTask::Failed);
-        kept.with_older_input += u64::from(state == EarlierTask::OlderInput);
-        kept.with_lost_output += u64::from(state == EarlierTask::LostOutput);
+        let notes = &mut self.comparison.findings;
+        notes.edited.extend(edited);
+        notes.failed += u64::from(state == EarlierTask::Failed);
+        notes.with_older_input += u64::from(state == EarlierTask::OlderInput);
+        notes.with_lost_output += u64::from(state == EarlierTask::LostOutput);
         if let Some((outcome, submitted)) = outcome.filter(|_| state != EarlierTask::Failed) {
             if self.plan.start.is_map() {
                 let run = resume.earlier.runs[submitted.run].number;
@@ -512,8 +512,8 @@ impl Decision<'_> {
                     .insert(number, (run, (*submitted.planned).clone(), outcome.clone()));
             }
             if let Some(run) = history.and_then(|history| history.unfinished_in_run) {
-                kept.unrepeated += 1;
-                kept.interrupted_run = resume.earlier.runs[run].number;
+                notes.unrepeated += 1;
+                notes.interrupted_run = resume.earlier.runs[run].number;
             }
             *self
                 .kept_counts
@@ -693,9 +693,10 @@ impl Decision<'_> {
         &mut self,
         position: u64,
         history: Option<&TaskHistory>,
-        log: &LoggedEnds,
+        logged: &LoggedEnds,
     ) -> (EarlierTask, Vec<String>) {
-        let (resume, plan, logged) = (self.resume, self.plan, log.ends.get(&position).copied());
+        let (resume, plan) = (self.resume, self.plan);
+        let logged_success = logged.ends.get(&position).copied();
         // `None` if the task has no record, and `Some(None)` if its record has no outcome.
         let recorded = history.map(|history| history.end.as_ref());
         let success = recorded
@@ -710,15 +711,15 @@ impl Decision<'_> {
         let has_succeeded = match recorded {
             // Some outputs have not been written to their destinations yet.
             Some(Some((outcome, _))) if outcome.kept.is_some() => None,
-            Some(outcome) if !log.is_explicit => outcome.map(|_| success.is_some()),
+            Some(outcome) if !logged.is_explicit => outcome.map(|_| success.is_some()),
             // Ignore the log entry. The records know this command line but have no outcome for this
             // task, so the entry belongs to another task with the same command line, or to an
             // outdated attempt.
             None | Some(None) if last_recorded_success().is_some() => None,
             // Trust the record, because the log has only the last task with this command, which may
             // have had other options.
-            Some(Some(_)) if logged == last_recorded_success() => Some(success.is_some()),
-            Some(_) | None => logged,
+            Some(Some(_)) if logged_success == last_recorded_success() => Some(success.is_some()),
+            Some(_) | None => logged_success,
         };
         let state = match (has_succeeded, success) {
             (None, _) => EarlierTask::Absent,

@@ -146,7 +146,7 @@ impl Retry<'_> {
         tasks: &[&TaskRecord],
         amended: &NewNumbers,
     ) -> Result<NewNumbers, CommandError> {
-        let submitted = self.read_again(
+        let resubmitted = self.read_again(
             tasks,
             Some(
                 &tasks
@@ -155,7 +155,7 @@ impl Retry<'_> {
                     .collect(),
             ),
         );
-        self.retry_at_master(tasks, &submitted, amended)
+        self.retry_at_master(tasks, &resubmitted, amended)
     }
 
     /// Reads and uploads the input files again, for those `tasks` that this host submitted.
@@ -194,7 +194,7 @@ impl Retry<'_> {
                     prevented_by(record).filter(|blocker| !new_numbers.contains_key(blocker));
                 blocker
                     .zip(to_resubmit)
-                    .is_some_and(|(blocker, resubmitted)| resubmitted.contains(blocker))
+                    .is_some_and(|(blocker, old_numbers)| old_numbers.contains(blocker))
             };
             let group = Vec::from_iter(
                 group
@@ -230,12 +230,12 @@ impl Retry<'_> {
     /// Asks the master to retry `tasks`, and the successors that failed because of them. Returns
     /// all new numbers.
     ///
-    /// This host has already resubmitted the tasks in `submitted`, so the master retries only their
-    /// successors.
+    /// This host has already sent the `resubmitted` tasks, so the master retries only their
+    /// successors. The keys of `amended` are the tasks whose input files were uploaded again.
     fn retry_at_master(
         &self,
         tasks: &[&TaskRecord],
-        submitted: &NewNumbers,
+        resubmitted: &NewNumbers,
         amended: &NewNumbers,
     ) -> Result<NewNumbers, CommandError> {
         if tasks.is_empty() {
@@ -246,32 +246,34 @@ impl Retry<'_> {
         recorder.hold_results();
         // List the resubmitted tasks first, because the master must know them before it runs their
         // successors.
-        let mut selected = Vec::from_iter(submitted.iter().map(|(task, new)| (*task, Some(*new))));
+        let mut selected =
+            Vec::from_iter(resubmitted.iter().map(|(task, new)| (*task, Some(*new))));
         let others = tasks
             .iter()
-            .filter(|record| !submitted.contains_key(&record.task));
+            .filter(|record| !resubmitted.contains_key(&record.task));
         selected.extend(others.map(|record| (record.task, None)));
-        let retried = self
+        let request = self
             .client
             .retry_changed(&selected, &self.tasks_to_change, self.changes);
-        let Some(retried) = self.runtime.block_on(retried)? else {
+        let Some(pairs) = self.runtime.block_on(request)? else {
             // A master with wire version 1 cannot retry tasks, so only those resubmitted from this
             // host run again.
-            return Ok(submitted.clone());
+            return Ok(resubmitted.clone());
         };
         // Deduplicate: a task may appear once by its number, and again as a successor of another
         // task.
-        let retried = NewNumbers::from_iter(retried);
+        let retried = NewNumbers::from_iter(pairs);
         let already_retried =
             BTreeSet::from_iter(tasks.iter().filter_map(|record| record.retried_as));
-        let new = retried
-            .iter()
-            .filter(|(task, new)| !already_retried.contains(new) && !submitted.contains_key(task));
-        // Invert the map, so that it leads from each new number to the retried task.
-        let new = NewNumbers::from_iter(new.map(|(task, new)| (*new, *task)));
-        self.record_new_tasks(&mut recorder, &new, amended)?;
+        let created_by_master = retried.iter().filter(|(task, new)| {
+            !already_retried.contains(new) && !resubmitted.contains_key(task)
+        });
+        let original_by_new =
+            BTreeMap::from_iter(created_by_master.map(|(task, new)| (*new, *task)));
+        self.record_new_tasks(&mut recorder, &original_by_new, amended)?;
         let with_stored_inputs = to_ranges(
-            new.iter()
+            original_by_new
+                .iter()
                 .filter(|(_, task)| !amended.contains_key(task))
                 .map(|pair| *pair.0),
         );
@@ -292,17 +294,16 @@ impl Retry<'_> {
         }
     }
 
-    /// Records each new task with the description and the run of the task that it retries. `new`
-    /// maps each new task to the retried task.
+    /// Records each new task with the description and the run of the task that it retries.
     fn record_new_tasks(
         &self,
         recorder: &mut SubmitRecorder,
-        new: &NewNumbers,
+        original_by_new: &BTreeMap<TaskId, TaskId>,
         amended: &NewNumbers,
     ) -> Result<(), CommandError> {
         let (client, index) = (self.client, &mut self.records.borrow_mut().submitted);
         let (mut entries, mut runs) = (Vec::new(), BTreeMap::<RunPart, Vec<_>>::new());
-        for (new, task) in new {
+        for (new, task) in original_by_new {
             let submit = index.description(client, *task).map(|(first, _)| first);
             entries.push((*new, *task, (submit, index.output_dir(client, *task))));
             if let Some((run, number)) = index.place_in_run(client, *task) {

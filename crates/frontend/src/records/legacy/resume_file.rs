@@ -101,7 +101,7 @@ impl ResumeFile {
         let mut incarnation = None;
         let file = fs::File::open(&self.path).into_iter();
         let lines = file.flat_map(|file| BufReader::new(file).lines());
-        let (mut numbers, mut tasks_by_number) = (BTreeMap::new(), BTreeMap::new());
+        let (mut numbers_by_task, mut tasks_by_number) = (BTreeMap::new(), BTreeMap::new());
         // Stop at the first invalid line, because the last line may be truncated.
         for line in lines.map_while(|line| serde_json::from_str(&line.ok()?).ok()) {
             match line {
@@ -114,20 +114,20 @@ impl ResumeFile {
                     for (task, number) in tasks {
                         // If a row was resubmitted, use its last task.
                         if let Some(earlier) = tasks_by_number.insert(number, task)
-                            && numbers.get(&earlier) == Some(&number)
+                            && numbers_by_task.get(&earlier) == Some(&number)
                         {
-                            numbers.remove(&earlier);
+                            numbers_by_task.remove(&earlier);
                         }
-                        numbers.insert(task, number);
+                        numbers_by_task.insert(task, number);
                     }
                 }
                 Line::Delivered(tasks) => {
-                    for number in tasks.iter().filter_map(|task| numbers.remove(task)) {
+                    for number in tasks.iter().filter_map(|task| numbers_by_task.remove(task)) {
                         tasks_by_number.remove(&number);
                     }
                 }
             }
         }
-        numbers
+        numbers_by_task
     }
 }

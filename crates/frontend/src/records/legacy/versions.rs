@@ -48,7 +48,7 @@ impl OldVersions {
     /// inputs. Files that the task wrote are left out of the sum.
     pub fn is_current(
         &mut self,
-        versions: &Fingerprinter,
+        fingerprinter: &Fingerprinter,
         ensemble: &Ensemble,
         position: u64,
         entry: &TaskEntry,
@@ -56,7 +56,7 @@ impl OldVersions {
         let with_name = |name: String, digest: u64| (name.clone(), short_digest(&(name, digest)));
         // With `None`, returns the digests of the shared inputs.
         let digests = |position| {
-            versions
+            fingerprinter
                 .sources(ensemble, position)
                 .into_iter()
                 .map(|(name, (path, _))| with_name(name, digest_of(ensemble, &path)))
