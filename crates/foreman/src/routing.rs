@@ -286,8 +286,8 @@ impl Foreman {
     }
 
     /// Stores a parent's waiting tasks, and announces them to child foremen whose pools are idle.
-    fn accept_demand(&mut self, link: LinkId, demand: Demand, out: &mut Vec<Effect>) {
-        let idle_children = if demand.tasks.is_empty() {
+    fn accept_demand(&mut self, link: LinkId, parent_demand: Demand, out: &mut Vec<Effect>) {
+        let idle_children = if parent_demand.tasks.is_empty() {
             Vec::new()
         } else {
             self.pools.take_idle_foremen()
@@ -298,10 +298,10 @@ impl Foreman {
             &self.policy,
             &self.config.name,
             link,
-            demand.tasks,
+            parent_demand.tasks,
         );
         for child in idle_children {
-            let demand = demand::current_demand(
+            let site_demand = demand::current_demand(
                 &mut self.pools,
                 &self.leases.sched,
                 &self.links,
@@ -310,7 +310,7 @@ impl Foreman {
                 self.journal.spool(),
                 child,
             );
-            out.push(muster_sched::send_now(child, demand));
+            out.push(muster_sched::send_now(child, site_demand));
         }
     }
 

@@ -21,6 +21,7 @@ impl Foreman {
     /// tick by setting `leases.needs_tick`.
     pub(crate) fn finish_turn(&mut self, now: Time, out: &mut Vec<Effect>) {
         self.leases.needs_tick = false;
+        // Whether only the timer of the backlog report caused this tick. Step 7 needs to know.
         let is_backlog_tick =
             !self.needs_tick && self.backlog.deadline().is_some_and(|due| due.at <= now);
 

@@ -178,8 +178,8 @@ impl Lease {
 
     /// Returns whether this is a *lease ahead*: one granted before the task's predecessors ended.
     pub fn is_ahead(&self) -> bool {
-        let lease = self.assigned().and_then(|task| task.body.lease_ahead());
-        lease.is_some_and(|ahead| ahead.attempt_no == self.attempt_no)
+        let lease_ahead = self.assigned().and_then(|task| task.body.lease_ahead());
+        lease_ahead.is_some_and(|ahead| ahead.attempt_no == self.attempt_no)
     }
 
     /// Returns the run time, including the time saved in the checkpoint. Returns zero unless the

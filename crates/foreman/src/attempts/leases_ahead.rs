@@ -202,12 +202,12 @@ fn apply_predecessor_result(
     let PredecessorResult {
         attempt: predecessor,
         ran: run_result,
-        source,
+        source: reported_by,
     } = result;
     let Some(lease) = leases.by_task.get_mut(&successor) else {
         return;
     };
-    let (attempt_no, holder) = (lease.attempt_no, lease.holder());
+    let (attempt_no, forwarded_to) = (lease.attempt_no, lease.holder());
     let LeasedTask::Assigned(task) = &mut lease.task else {
         return;
     };
@@ -215,10 +215,12 @@ fn apply_predecessor_result(
     // forwarded to one child but the result came from elsewhere, because a child foreman can only
     // use results from its own site.
     let new_inputs = made_inputs(task, predecessor.key.task, run_result);
-    let Some(new_inputs) = new_inputs.filter(|_| holder.is_none() || holder == source) else {
+    let Some(new_inputs) =
+        new_inputs.filter(|_| forwarded_to.is_none() || forwarded_to == reported_by)
+    else {
         return leases.end_as_lost(cache, links, successor, Loss::Returned);
     };
-    let child_with_outputs = source.filter(|_| !new_inputs.is_empty());
+    let child_with_outputs = reported_by.filter(|_| !new_inputs.is_empty());
     cache.release_inputs(successor, &task.template, &task.body);
     let predecessor_task = predecessor.key.task;
     task.body
@@ -226,8 +228,8 @@ fn apply_predecessor_result(
         .retain(|dependency| dependency.last != predecessor_task);
     let progress = task.body.progress.get_or_insert_default();
     progress.made_inputs.extend(new_inputs);
-    if let Some(lease) = &mut progress.lease_ahead {
-        lease.follow(predecessor_task, Some((predecessor.attempt_no, run_result)));
+    if let Some(lease_ahead) = &mut progress.lease_ahead {
+        lease_ahead.follow(predecessor_task, Some((predecessor.attempt_no, run_result)));
     }
     leases
         .successors
@@ -243,7 +245,7 @@ fn apply_predecessor_result(
     });
     leases.successors.has_used_result = true;
     // The lease was forwarded, so the child foreman starts the task. Only track it here.
-    if let Some(child) = holder {
+    if let Some(child) = forwarded_to {
         let link = links.parents.link_to(successor.master);
         cache.request_inputs(successor, &task.template, &task.body, link, out);
         if task.body.dependencies.is_empty() {

@@ -75,17 +75,17 @@ impl PendingRecalls {
         journal: &SpoolJournal,
         out: &mut Vec<Effect>,
     ) {
-        let mut forwarded: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        let mut recalls_to_children: BTreeMap<_, Vec<_>> = BTreeMap::new();
         let mut worker_placements: BTreeSet<Placement> = BTreeSet::new();
-        let mut recalled = VecDeque::from(std::mem::take(&mut self.recalled_by_parents));
-        while let Some(attempt) = recalled.pop_front() {
+        let mut attempts_to_return = VecDeque::from(std::mem::take(&mut self.recalled_by_parents));
+        while let Some(attempt) = attempts_to_return.pop_front() {
             let AttemptId { key, attempt_no } = attempt;
             let Some(lease) = leases
                 .by_task
                 .get(&key)
                 .filter(|_| leases.has_lease(attempt))
             else {
-                recalled.extend(leases.successors.take_successors(key));
+                attempts_to_return.extend(leases.successors.take_successors(key));
                 continue;
             };
             let awaits_predecessors = !lease.dependencies().is_empty();
@@ -101,7 +101,7 @@ impl PendingRecalls {
                 Some(child)
                     if awaits_predecessors || is_fetching() || leases.sched.is_foreman(child) =>
                 {
-                    let attempts = forwarded.entry((child, key.master)).or_default();
+                    let attempts = recalls_to_children.entry((child, key.master)).or_default();
                     attempts.push((key.task, attempt_no));
                 }
                 // The task is still waiting at this foreman, so give it back at once.
@@ -123,8 +123,8 @@ impl PendingRecalls {
         }
         let worker_placements = Vec::from_iter(worker_placements);
         self.timer.note_other_recalls(&worker_placements);
-        add_recalls(leases, worker_placements, &mut forwarded);
-        send_recalls(&links.children, journal, forwarded, out);
+        add_recalls(leases, worker_placements, &mut recalls_to_children);
+        send_recalls(&links.children, journal, recalls_to_children, out);
     }
 
     /// Requeues a task if a child returned it in response to a recall. Returns whether the task was

@@ -104,11 +104,11 @@ pub(crate) fn stop_attempts(
             continue;
         }
         if let LeaseStage::Leased { child } = lease.stage
-            && let Some(link) = links.children.link_of(child)
+            && let Some(child_link) = links.children.link_of(child)
         {
             lease.is_revoked = true;
             leases.end_speculative_run(links, attempt.key);
-            links.outbox.stop(link, attempt);
+            links.outbox.stop(child_link, attempt);
         } else {
             leases.cancel(cache, links, attempt.key);
             let end = AttemptEnd::Lost(Loss::Evicted);

@@ -46,14 +46,14 @@ impl Foreman {
         let Some(child) = self.links.children.child_at(link) else {
             return;
         };
-        let parents = &self.journal.spool().parent_by_master;
-        if !parents.contains_key(&frame.master) {
+        let known_masters = &self.journal.spool().parent_by_master;
+        if !known_masters.contains_key(&frame.master) {
             self.end_unknown_leases(child, &frame);
             return refuse_reports(&mut self.links.outbox, link, &frame);
         }
         // If the frame fills a batch by itself, its results are spooled without the batching delay.
         let is_full_batch = frame.reports.len() >= SPOOL_BATCH;
-        let mut results = Vec::new();
+        let mut to_spool_now = Vec::new();
         let child_site = self.links.site_below(child);
         for mut report in frame.reports {
             // Label a nested foreman's result with that foreman's site, unless it names a site.
@@ -105,14 +105,14 @@ impl Foreman {
                         ran: run_result,
                     };
                     self.accept_without_files(now, link, child, &result, out);
-                    results.push(result);
+                    to_spool_now.push(result);
                 }
                 AttemptEnd::Ran(run_result) => {
                     self.start_result_download(now, link, attempt, run_result, out)
                 }
             }
         }
-        self.spool_results(results, out);
+        self.spool_results(to_spool_now, out);
     }
 
     /// Acknowledges a result without waiting for a batch. The same attempt may be assigned to the
@@ -350,14 +350,16 @@ impl Foreman {
                 leases.cancel_at(links, *child, attempt.key);
             }
             let run_result = result.ran;
-            let files: BTreeSet<FileRef> = run_result.files().collect();
+            let distinct_files: BTreeSet<FileRef> = run_result.files().collect();
             // Move the cache pins, which prevent eviction, from the download to the spool. They
             // count differently: if two outputs have the same content, the download holds one pin
             // on that file, and the spool needs two.
             run_result
                 .files()
                 .for_each(|file| cache.insert_pinned(file));
-            files.iter().for_each(|file| cache.unpin(file.digest));
+            distinct_files
+                .iter()
+                .for_each(|file| cache.unpin(file.digest));
             links.outbox.acknowledge(result.link, attempt);
             let predecessor = PredecessorResult {
                 attempt,
@@ -376,11 +378,11 @@ impl Foreman {
     /// Spools results. An interrupted run is left out if the site runs the task again itself
     /// instead of reporting the interruption to the master.
     fn spool_results(&mut self, results: Vec<SpooledResult>, out: &mut Vec<Effect>) {
-        let count = results.len();
-        let results = self.resume_interrupted_runs(results, out);
-        let has_resumed_any = results.len() < count;
-        self.remove_finished_entries(&results, out);
-        self.record_results(results, out);
+        let total_count = results.len();
+        let to_spool = self.resume_interrupted_runs(results, out);
+        let has_resumed_any = to_spool.len() < total_count;
+        self.remove_finished_entries(&to_spool, out);
+        self.record_results(to_spool, out);
         if self.leases.successors.take_has_used_result() {
             // A task that depends on one of these results may start only when the result is
             // durable. So send no assignments until the journal has synced.
@@ -398,11 +400,11 @@ impl Foreman {
 
     /// Records results in the spool, and reports them to parents.
     pub(crate) fn record_results(&mut self, results: Vec<SpooledResult>, out: &mut Vec<Effect>) {
-        for results in cut(results, SpooledResult::weight) {
+        for batch in cut(results, SpooledResult::weight) {
             for SpooledResult {
                 attempt,
                 ran: run_result,
-            } in &results
+            } in &batch
             {
                 let lease = self.end_finished_lease(*attempt, run_result, out);
                 if run_result.interruption.is_some()
@@ -417,7 +419,7 @@ impl Foreman {
                 let end = AttemptEnd::Ran(Arc::clone(run_result));
                 self.links.report(attempt.key, attempt.attempt_no, end);
             }
-            self.journal.record(SpoolEvent::Spooled(results), out);
+            self.journal.record(SpoolEvent::Spooled(batch), out);
         }
     }
 

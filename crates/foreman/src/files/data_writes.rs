@@ -123,12 +123,12 @@ impl SiteWrites {
     }
 
     /// Starts a new request. If the parent has the file, fetches the file first. Otherwise
-    /// dispatches the request at once, with the cached copy if there is one. A request without a
-    /// `write` has no file, and only checks the permissions or the storage.
+    /// dispatches the request at once, with the cached copy if there is one.
     pub fn begin(&mut self, cache: &mut Cache, number: u64, out: &mut Vec<Effect>) {
         let Some(pending) = self.pending.get_mut(&number) else {
             return;
         };
+        // A request without a `write` has no file, and only checks the permissions or the storage.
         let write = pending.request.frame.write.as_deref();
         let Some(file) = write
             .filter(|write| write.sender_has_file)
@@ -203,12 +203,12 @@ impl SiteWrites {
     /// Aborts the requests that were received or forwarded over a lost link. The master will not
     /// get their answers, and may decide to write a different result to the same place.
     pub fn disconnect(&mut self, cache: &mut Cache, link: LinkId, out: &mut Vec<Effect>) {
-        let links = Vec::from_iter(
+        let requests = Vec::from_iter(
             self.pending
                 .iter()
                 .map(|(number, pending)| (*number, pending.parent, pending.child)),
         );
-        for (number, parent, child) in links {
+        for (number, parent, child) in requests {
             if parent == link {
                 self.take(cache, number);
                 out.push(Output::Local(LocalRequest::AbortWrite(number)));

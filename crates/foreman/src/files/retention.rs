@@ -33,9 +33,10 @@ pub(crate) fn set_retention(
     if !is_new_master && !parents.is_route_to(link, master) {
         return;
     }
-    let latest_retention: BTreeMap<Digest, Retention> = retain.files.iter().copied().collect();
+    // If the frame names a file twice, the last entry wins.
+    let retention_by_file: BTreeMap<Digest, Retention> = retain.files.iter().copied().collect();
     let (mut kept, mut freed) = (Vec::new(), Vec::new());
-    for (digest, retention) in latest_retention {
+    for (digest, retention) in retention_by_file {
         let is_retained = journal.spool().retained.contains_key(&(master, digest));
         match (retention, cache.bytes_of(digest)) {
             (Retention::Kept, Some(bytes)) if !is_retained => kept.push(FileRef { digest, bytes }),

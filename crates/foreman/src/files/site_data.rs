@@ -165,9 +165,9 @@ impl ForwardedRequests {
             return send_found(journal, &request, Err(DataUnavailable::NoSite), out);
         };
         self.forwarded_count += 1;
-        let request_number = FIRST_REQUEST + self.forwarded_count;
+        let forwarded_number = FIRST_REQUEST + self.forwarded_count;
         self.pending.insert(
-            request_number,
+            forwarded_number,
             ForwardedRequest {
                 request,
                 child,
@@ -177,7 +177,7 @@ impl ForwardedRequests {
         out.push(send_now(
             child,
             FindData {
-                ask: request_number,
+                ask: forwarded_number,
                 ..find
             },
         ));

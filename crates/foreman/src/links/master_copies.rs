@@ -1,7 +1,9 @@
 //! Decides which master process to serve when several run from copies of the same state, for
 //! example after a restore from a backup. Each process has an *epoch*, a number that a master
-//! increases when it restarts. A new process replaces the known process only if it has a higher
-//! epoch.
+//! increases when it restarts.
+//!
+//! The *known process* of a master is the last one that this foreman accepted. A new process
+//! replaces it only if the new process has a higher epoch.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,13 +15,13 @@ use muster_sched::send_now;
 use crate::durable::journal::SpoolJournal;
 use crate::{Effect, Spool, SpoolEvent};
 
-/// The in-memory state for choosing between copies of a master. The latest process of each master
+/// The in-memory state for choosing between copies of a master. The known process of each master
 /// is recorded in the `Spool`, the foreman's durable state.
 #[derive(Debug)]
 pub(crate) struct MasterCopies {
     /// The foreman's start time.
     started: Time,
-    /// When this foreman first saw the latest process of each master. A process that was seen
+    /// When this foreman first saw the known process of each master. A process that was seen
     /// before the foreman restarted has no entry, and counts as known since `started`.
     known_since: BTreeMap<MasterId, Time>,
     /// Links whose master was told to raise its epoch. The master closes the link after doing so.
@@ -50,17 +52,19 @@ impl MasterCopies {
         copy: CopyStarted,
         out: &mut Vec<Effect>,
     ) {
-        let since = self.known_since.get(&copy.master);
-        let known_for = now.since(since.copied().unwrap_or(self.started));
-        let recorded = spool.processes.get(&copy.master);
-        if let Some(raise_frame) = recorded.and_then(|(epoch, _)| copy.reply(*epoch, known_for)) {
+        let first_seen = self.known_since.get(&copy.master);
+        let known_for = now.since(first_seen.copied().unwrap_or(self.started));
+        let known_process = spool.processes.get(&copy.master);
+        if let Some(raise_frame) =
+            known_process.and_then(|(epoch, _)| copy.reply(*epoch, known_for))
+        {
             self.raising_epoch.insert(link);
             out.push(send_now(link, raise_frame));
         }
     }
 
     /// Records which process of a master is connected. Rejects a new process unless its epoch is
-    /// higher than that of the previous process.
+    /// higher than that of the known process.
     pub fn note_process(
         &mut self,
         now: Time,
@@ -69,13 +73,13 @@ impl MasterCopies {
         announced: MasterProcess,
         out: &mut Vec<Effect>,
     ) {
-        let recorded = journal.spool().processes.get(&announced.master).copied();
+        let known_process = journal.spool().processes.get(&announced.master).copied();
         if self.raising_epoch.contains(&link)
-            || recorded == Some((announced.epoch, announced.process))
+            || known_process == Some((announced.epoch, announced.process))
         {
             return;
         }
-        if recorded.is_some_and(|(epoch, _)| epoch >= announced.epoch) {
+        if known_process.is_some_and(|(epoch, _)| epoch >= announced.epoch) {
             let code = CloseCode::OtherCopy;
             return out.push(Output::Close { link, code });
         }

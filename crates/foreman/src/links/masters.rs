@@ -70,8 +70,10 @@ pub(crate) fn retire_templates(
             master_state.templates.remove(template);
         }
         leases.release_class(retire.master, *template);
-        for link in links.children.retire_template(retire.master, *template) {
-            links.outbox.retire_template(link, retire.master, *template);
+        for child_link in links.children.retire_template(retire.master, *template) {
+            links
+                .outbox
+                .retire_template(child_link, retire.master, *template);
         }
     }
 }
@@ -96,8 +98,8 @@ pub(crate) fn set_drains(
     }
     leases.sched.set_drains(master, &drains.windows, wall);
     note_changed_drains(leases, &mut links.parents);
-    for link in links.children.foreman_links() {
-        out.push(send_now(link, drains.clone()));
+    for child_link in links.children.foreman_links() {
+        out.push(send_now(child_link, drains.clone()));
     }
     links.masters.entry(master).or_default().drains = Some(drains);
 }

@@ -68,13 +68,13 @@ pub(crate) struct UntrimmedOffer {
 
 impl ChildOffers {
     /// Replaces what a child offers.
-    pub fn set_offer(&mut self, child: ChildId, offered: Offer) {
-        self.update_child(child, |offer| {
-            (offer.shapes, offer.processor_level) = (offered.shapes, offered.processor_level);
-            (offer.capabilities, offer.featured) = (offered.capabilities, offered.featured);
-            offer.counted = offered.counted;
-            offer.is_stalled = offered.is_stalled;
-            offer.is_withheld &= offered.is_stalled;
+    pub fn set_offer(&mut self, child: ChildId, new_offer: Offer) {
+        self.update_child(child, |stored| {
+            (stored.shapes, stored.processor_level) = (new_offer.shapes, new_offer.processor_level);
+            (stored.capabilities, stored.featured) = (new_offer.capabilities, new_offer.featured);
+            stored.counted = new_offer.counted;
+            stored.is_stalled = new_offer.is_stalled;
+            stored.is_withheld &= new_offer.is_stalled;
         });
     }
 

@@ -16,8 +16,8 @@ use crate::Effect;
 pub(crate) struct ParentLinks {
     /// The latest link of each connected parent.
     connected: BTreeMap<Peer, Parent>,
-    /// All links to parents. After a reconnect, this includes the old link until its loss is
-    /// reported.
+    /// All links to parents. A parent that has reconnected has two entries, until `disconnect` is
+    /// called for its old link.
     peer_by_link: BTreeMap<LinkId, Peer>,
     /// The link through which each master is reached, while its parent is connected.
     link_by_master: BTreeMap<MasterId, LinkId>,

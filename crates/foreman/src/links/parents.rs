@@ -71,9 +71,9 @@ impl Foreman {
         self.links.parents.disconnect(link);
         // Resume the fetches over the remaining links, because other masters' tasks may need the
         // same files.
-        for (master, link) in self.links.parents.routes() {
+        for (master, remaining_link) in self.links.parents.routes() {
             let uses_link = |task: TaskKey| task.master == master;
-            self.cache.resume_fetches(link, uses_link, out);
+            self.cache.resume_fetches(remaining_link, uses_link, out);
         }
     }
 
@@ -204,7 +204,7 @@ impl Foreman {
         &mut self,
         now: Time,
         master: MasterId,
-        task: Assigned,
+        assigned: Assigned,
         is_scarce: bool,
         out: &mut Vec<Effect>,
     ) {
@@ -221,7 +221,7 @@ impl Foreman {
             attempt_no,
             template: template_id,
             body,
-        } = task;
+        } = assigned;
         let key = TaskKey { master, task };
         match long_runs::resolve_precedence(
             now,
@@ -261,13 +261,15 @@ impl Foreman {
         // How often the task has already been moved away from a suspect host.
         let moves = body.progress.as_ref().map_or(0, |progress| progress.moves);
         leases.sched.note_moves(key, moves);
-        let task = AssignedTask {
+        let assigned_task = AssignedTask {
             is_scarce,
             template_id,
             template,
             body,
         };
-        leases.by_task.insert(key, Lease::new(attempt_no, task));
+        leases
+            .by_task
+            .insert(key, Lease::new(attempt_no, assigned_task));
         if has_predecessors {
             leases_ahead::await_predecessors(now, leases, cache, links, journal, key, out);
         } else {
@@ -279,7 +281,7 @@ impl Foreman {
     pub(crate) fn note_project(
         &mut self,
         link: LinkId,
-        project: ProjectInfo,
+        announced: ProjectInfo,
         out: &mut Vec<Effect>,
     ) {
         let Self {
@@ -292,8 +294,8 @@ impl Foreman {
             return;
         };
         // A project that its owner has recreated replaces the old project of the same name.
-        let replaced = projects::replaced_projects(journal.spool(), parent, &project);
-        for project in replaced.into_iter().chain([project]) {
+        let replaced = projects::replaced_projects(journal.spool(), parent, &announced);
+        for project in replaced.into_iter().chain([announced]) {
             if journal.spool().projects.get(&project.master) != Some(&project) {
                 let master = project.master;
                 leases.may_have_replaced_project |= project.is_replaced;

@@ -125,20 +125,20 @@ pub(crate) fn evict_replaced_projects(
             .get(&master)
             .is_some_and(|project| project.is_replaced)
     };
-    let replaced = leases
+    let replaced_leases = leases
         .by_task
         .iter()
         .filter(|(key, lease)| is_replaced(key.master) && lease.stage != LeaseStage::Arriving);
-    let mut replaced: Vec<(bool, TaskKey)> = replaced
+    // The pairs are `(is_waiting, task)`. They are sorted so that the reverse loop below evicts
+    // waiting leases first, and then the newest tasks.
+    let mut to_evict: Vec<(bool, TaskKey)> = replaced_leases
         .map(|(key, lease)| (!matches!(lease.stage, LeaseStage::Leased { .. }), *key))
         .collect();
-    // The pairs are `(is_waiting, task)`. Sort them so that the reverse loop below drops waiting
-    // leases first, and then the newest tasks.
-    replaced.sort_unstable();
+    to_evict.sort_unstable();
     // Check again later if any lease was found. Also check again while a restarted foreman waits
     // for its children to list their running attempts, which may belong to replaced projects.
-    leases.may_have_replaced_project = !replaced.is_empty() || awaited_inventories.is_some();
-    for (is_waiting, key) in replaced.into_iter().rev() {
+    leases.may_have_replaced_project = !to_evict.is_empty() || awaited_inventories.is_some();
+    for (is_waiting, key) in to_evict.into_iter().rev() {
         // Fill the slots freed so far. Evict this running task only if tasks are still queued.
         if !is_waiting {
             placement::place_tasks(now, leases, links, journal, out);

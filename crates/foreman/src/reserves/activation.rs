@@ -73,8 +73,8 @@ impl Foreman {
     }
 
     fn may_run_reserve(&mut self, now: Time, master: MasterId) -> bool {
-        // After a restart, wait until `startup_ends_at`, because the master may be about to reconnect
-        // and workers may still be running these tasks.
+        // After a restart, wait until `startup_ends_at`, because the master may be about to
+        // reconnect and workers may still be running these tasks.
         self.reserves.schedule_check(now, self.startup_ends_at);
         let now_ms = self.config.wall.ms_at(now);
         // A drain is a period in which the master's tasks must not start on the named host or site.
@@ -162,7 +162,7 @@ impl Foreman {
         {
             return;
         }
-        let task = AssignedTask {
+        let assigned_task = AssignedTask {
             template_id: entry.assigned.template,
             template: Arc::clone(&entry.template),
             body: entry.assigned.body.clone(),
@@ -170,7 +170,7 @@ impl Foreman {
         };
         self.leases
             .by_task
-            .insert(key, Lease::new(attempt.attempt_no, task));
+            .insert(key, Lease::new(attempt.attempt_no, assigned_task));
         staging::stage(
             &mut self.leases,
             &mut self.cache,

@@ -213,19 +213,19 @@ impl Foreman {
         {
             return false;
         }
-        let previous = entry
+        let entry_checkpoint = entry
             .assigned
             .body
             .checkpoint()
             .cloned()
             .unwrap_or_default();
         let (gained_time, interval) = (
-            saved_time(run_result) - previous.run_time,
+            saved_time(run_result) - entry_checkpoint.run_time,
             entry.template.checkpoint_interval,
         );
         // A planned stop does not count as a loss. It is either a periodic checkpoint, or the task
         // made progress and asked to be restarted.
-        let is_planned = previous.is_periodic_stop(interval, run_result)
+        let is_planned = entry_checkpoint.is_periodic_stop(interval, run_result)
             || gained_time > Span::ZERO
                 && run_result.result == Err(Failure::Exit(EXIT_CODE_RESTART));
         entry
@@ -233,7 +233,7 @@ impl Foreman {
             .body
             .progress
             .get_or_insert_default()
-            .checkpoint = Some(previous.after_interruption(interval, run_result));
+            .checkpoint = Some(entry_checkpoint.after_interruption(interval, run_result));
         self.end_finished_lease(attempt, run_result, out);
         self.restart(
             key.master,
@@ -241,23 +241,24 @@ impl Foreman {
             (!is_planned).then_some(Loss::Evicted),
             out,
         );
-        // Keep the checkpoint with more progress, and unpin the files of the other one.
+        // Of this run and the old `SavedRun`, keep the one with more progress, and unpin the files
+        // of the other.
         let mut superseded_run = Some(Arc::clone(run_result));
-        let earlier = self.stored_reserves().saved.get(&attempt);
-        // Do not test `gained_time` here, which compares with the entry. The entry is journaled
-        // before the `SavedRun`, so after a crash only the entry may have this checkpoint.
-        // `gained_time` is then zero, although the run must still be saved.
-        if saved_time(run_result) > earlier.map_or(Span::ZERO, |earlier| saved_time(&earlier.ran)) {
+        let old_saved_run = self.stored_reserves().saved.get(&attempt);
+        // Testing `gained_time` would be wrong here. The entry is journaled before the `SavedRun`,
+        // so after a crash the entry may already have this checkpoint. `gained_time` is then zero,
+        // although the run must still be saved.
+        if saved_time(run_result) > old_saved_run.map_or(Span::ZERO, |old| saved_time(&old.ran)) {
             let unreported_time =
-                earlier.map_or(gained_time, |earlier| earlier.unreported_time + gained_time);
-            superseded_run = earlier.map(|earlier| Arc::clone(&earlier.ran));
-            let saved = SavedRun {
+                old_saved_run.map_or(gained_time, |old| old.unreported_time + gained_time);
+            superseded_run = old_saved_run.map(|old| Arc::clone(&old.ran));
+            let new_saved_run = SavedRun {
                 ran: Arc::clone(run_result),
                 unreported_time,
             };
             self.record_reserve(
                 key.master,
-                ReserveEvent::Saved(key.task, attempt.attempt_no, saved),
+                ReserveEvent::Saved(key.task, attempt.attempt_no, new_saved_run),
                 out,
             );
         }

@@ -42,7 +42,7 @@ impl Foreman {
     /// Forwards a parent's request for a task's live output to the child that has the task.
     pub(crate) fn read_output(&mut self, link: LinkId, read: ReadOutput, out: &mut Vec<Effect>) {
         let task = read.task;
-        let child = match read.master {
+        let child_link = match read.master {
             Some(master) if self.links.parents.is_route_to(link, master) => link_to_task(
                 &self.leases.by_task,
                 &self.links.children,
@@ -52,7 +52,7 @@ impl Foreman {
             // tasks that it has assigned.
             Some(_) | None => Err(OutputUnavailable::Unknown),
         };
-        self.queries.read_output(link, read, child, out);
+        self.queries.read_output(link, read, child_link, out);
     }
 
     /// Converts an answer to a frame. For a status query, combines this site's status with the

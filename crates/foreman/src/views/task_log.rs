@@ -43,8 +43,7 @@ pub(crate) fn log_task(
     run_result: &RunResult,
     out: &mut Vec<Effect>,
 ) {
-    let lease = by_task.get(&attempt.key).and_then(Lease::assigned);
-    let Some(task) = lease else {
+    let Some(task) = by_task.get(&attempt.key).and_then(Lease::assigned) else {
         return;
     };
     let argv = task.template.command.listed(&task.body.argv);

@@ -111,12 +111,12 @@ pub struct Client {
     identity: IdentityCheck,
     /// Detects a task that a restored master has run again with different outputs.
     outcome_digests: Arc<OutcomeDigests>,
-    /// The async task that runs the session.
-    tasks: Tasks,
+    session_task: Tasks,
     /// Background tasks that renew the certificate and keep the ssh login open, because a client
     /// may run for weeks.
     _renewal: Tasks,
     user: Peer,
+    /// The master's address at the initial connection. `files.address` follows later moves.
     address: SocketAddr,
 }
 
@@ -158,8 +158,11 @@ impl Client {
             let failure = Arc::new(OnceLock::new());
             let (connected, connected_receiver) = oneshot::channel();
             let identity = IdentityCheck::default();
-            let address = Arc::new(MasterAddress::new(&options));
-            let files = Arc::new(FileTransfers::new(options.clone(), Arc::clone(&address)));
+            let master_address = Arc::new(MasterAddress::new(&options));
+            let files = Arc::new(FileTransfers::new(
+                options.clone(),
+                Arc::clone(&master_address),
+            ));
             let session = Session::new(
                 options.clone(),
                 Arc::clone(&files),
@@ -168,8 +171,8 @@ impl Client {
                 identity.clone(),
             );
             let outcome_digests = session.outcome_digests();
-            let mut tasks = Tasks::new();
-            tasks.spawn("client", session.run(connected));
+            let mut session_task = Tasks::new();
+            session_task.spawn("client", session.run(connected));
             let mut renewal = Tasks::new();
             options.credentials.add_parent(options.address);
             renewal.spawn("certificate", keep_renewed((*options.credentials).clone()));
@@ -193,12 +196,12 @@ impl Client {
                 failure,
                 identity,
                 outcome_digests,
-                tasks,
+                session_task,
             };
             connected_receiver
                 .await
                 .map_err(|_| client.session_error())?;
-            client.address = address.get();
+            client.address = master_address.get();
             // A submitter who owns the project has a user's full rights within it.
             if is_peer_master && client.user.role == Role::Submitter {
                 let owner = client.queue_info().await?.owner;
@@ -226,9 +229,9 @@ impl Client {
             reconnect_timeout: timeout,
             ..options.clone()
         };
-        let client = Client::connect(probe_options).await?;
-        let address = client.address();
-        client.close().await;
+        let probe = Client::connect(probe_options).await?;
+        let address = probe.address();
+        probe.close().await;
         Client::connect(ClientOptions { address, ..options }).await
     }
 
@@ -394,24 +397,27 @@ impl Client {
             .await
     }
 
-    /// Like [`Client::retry`], but changes the options of the `changed` tasks. Changing options
-    /// requires [`Client::supports_task_keys`].
+    /// Like [`Client::retry`], but applies `changes` to the options of `tasks_to_change`. Changing
+    /// options requires [`Client::supports_task_keys`].
     ///
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.
     pub async fn retry_changed(
         &self,
         tasks: &[(TaskId, Option<TaskId>)],
-        changed: &TaskSet,
+        tasks_to_change: &TaskSet,
         changes: OptionChanges,
     ) -> Result<Option<Vec<(TaskId, TaskId)>>, ClientError> {
         let mut retried = Vec::new();
         for batch in tasks.chunks(BATCH_MAX) {
             let tasks = batch.to_vec();
-            let tasks_to_change = batch
+            let changed: Vec<TaskId> = batch
                 .iter()
-                .filter(|(task, new)| new.is_none() && changed.contains(*task));
-            let changed = Vec::from_iter(tasks_to_change.map(|(task, _)| *task));
+                .filter(|(task, new_number)| {
+                    new_number.is_none() && tasks_to_change.contains(*task)
+                })
+                .map(|(task, _)| *task)
+                .collect();
             let frame = if changed.is_empty() {
                 Frame::from(RetryTasks { tasks })
             } else {
@@ -424,7 +430,7 @@ impl Client {
             };
             let reply = self.request(frame, ReplySender::Retried);
             match reply.await? {
-                Some(tasks) => retried.extend(tasks),
+                Some(renumbered) => retried.extend(renumbered),
                 None => return Ok(None),
             }
         }
@@ -641,7 +647,7 @@ impl Client {
     pub fn close(mut self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             drop(self.requests);
-            self.tasks.join().await;
+            self.session_task.join().await;
             self.files.close().await;
         })
     }

@@ -66,6 +66,8 @@ impl DataFinder {
 
 /// Looks up `place` as a file. If there is no such file, looks it up as a directory, which the site
 /// returns as an archive.
+///
+/// The outer error means that the request failed. The inner result is the site's answer.
 pub(crate) fn find_site_input<E>(
     place: &DataPlace,
     look_up: impl Fn(DataPlace) -> Result<Result<FileRef, DataUnavailable>, E>,

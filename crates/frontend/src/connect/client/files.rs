@@ -115,20 +115,20 @@ impl FileTransfers {
     }
 
     async fn send(&self, files: &[(Digest, PathBuf)]) -> Result<(), ClientError> {
-        for files in files.chunks(DIGESTS_PER_REQUEST_MAX) {
+        for batch in files.chunks(DIGESTS_PER_REQUEST_MAX) {
             let mut tries_left = TRIES_MAX;
             loop {
                 // Each try asks which files are missing, and so continues where the last try ended.
                 let (link, local_store) = self.connect().await?;
                 // The byte offset at which the last interrupted upload was resumed.
-                let resumed_at = self.uploads.resumed_at.load(Ordering::Relaxed);
-                match send_missing(&link, local_store, files, &self.uploads).await {
+                let resume_offset_before = self.uploads.resumed_at.load(Ordering::Relaxed);
+                match send_missing(&link, local_store, batch, &self.uploads).await {
                     Ok(()) => break,
                     Err(failure) => tries_left = back_off_or_fail(failure, tries_left).await?,
                 }
                 // If this try resumed at a new offset, the upload is making progress, so reset the
                 // retry budget.
-                if self.uploads.resumed_at.load(Ordering::Relaxed) != resumed_at {
+                if self.uploads.resumed_at.load(Ordering::Relaxed) != resume_offset_before {
                     tries_left = TRIES_MAX;
                 }
             }
@@ -250,7 +250,8 @@ impl FileTransfers {
         }
     }
 
-    /// Returns the open connection or a new one, and the master's store if that is on this host.
+    /// Returns the bulk connection, and dials it first unless it is open. If the master is on this
+    /// host, also returns the master's file store.
     async fn connect(&self) -> Result<(Link, Option<LocalStore>), ClientError> {
         let mut connection = self.connection.lock().await;
         if let Some((link, local_store)) = connection.as_ref()

@@ -68,7 +68,7 @@ impl LocalStore {
     /// of files copied.
     pub(super) async fn get(&self, root: &Arc<DownloadDir>, targets: &[ResultFile]) -> usize {
         let (store, root, targets) = (Arc::clone(&self.0), Arc::clone(root), targets.to_vec());
-        let copied_count = blocking(move || {
+        let copy_all = blocking(move || {
             // Copy one batch at a time to temporary files, verify their digests, and then publish
             // them under their final names.
             let mut copied_count = 0;
@@ -79,24 +79,24 @@ impl LocalStore {
                 let copies = groups
                     .flat_map(|group| copy_group(&store, &root, group))
                     .zip(batch);
-                let files = copies.map_while(|(file, target)| {
+                let verified_files = copies.map_while(|(file, target)| {
                     file.ok()
                         .filter(|file| file.matches(target.digest()))?
                         .complete()
                         .ok()
                 });
-                let count = publish_all(&Vec::from_iter(files))
+                let published_count = publish_all(&Vec::from_iter(verified_files))
                     .iter()
                     .take_while(|result| result.is_ok())
                     .count();
-                copied_count += count;
-                if count < batch.len() {
+                copied_count += published_count;
+                if published_count < batch.len() {
                     break;
                 }
             }
             Ok(copied_count)
         });
-        copied_count.await.unwrap_or(0)
+        copy_all.await.unwrap_or(0)
     }
 }
 

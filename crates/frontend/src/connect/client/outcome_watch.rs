@@ -33,7 +33,8 @@ pub struct OutcomeWatch<'a> {
     stream: Option<OutcomeStream>,
     /// Whether the subscription must be renewed.
     needs_resubscribe: bool,
-    /// Whether the stream is known to contain no frames from an earlier subscription.
+    /// Whether the stream is known to contain no frames from an earlier subscription. Only
+    /// `flush_and_resubscribe` ensures that, and it is used only with an older master.
     is_stream_fresh: bool,
     /// Outcomes of tasks that the caller has not added yet. An outcome can arrive before the reply
     /// to its submit.
@@ -217,8 +218,8 @@ impl<'a> OutcomeWatch<'a> {
             self.flush_and_resubscribe().await?;
             return Ok(WatchedOutcomes::default());
         }
-        let pending = timeout(CHECK_TIMEOUT, self.client.pending(&self.subscribed)).await;
-        let pending = pending.unwrap_or(Ok(None))?;
+        let reply = timeout(CHECK_TIMEOUT, self.client.pending(&self.subscribed)).await;
+        let pending = reply.unwrap_or(Ok(None))?;
         // Outcomes that were sent before the reply are already queued, and must be handled first.
         if self.stream.iter().any(|stream| !stream.receiver.is_empty()) {
             return Ok(WatchedOutcomes::default());

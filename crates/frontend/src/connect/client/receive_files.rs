@@ -42,7 +42,7 @@ pub struct DownloadTarget {
 /// Files that are being downloaded into one directory.
 pub(super) struct Download<'a> {
     root: Arc<DownloadDir>,
-    path: PathBuf,
+    root_path: PathBuf,
     /// Files that are not written yet, in order.
     remaining: &'a [ResultFile],
     /// The partially received next file, kept so that a retry resumes the transfer (guarantee X3).
@@ -61,7 +61,7 @@ impl<'a> Download<'a> {
         let root_dir = blocking(move || DownloadDir::open(&path, &places, durability)).await;
         Ok(Download {
             root: Arc::new(root_dir.map_err(file_error(root))?),
-            path: root.to_owned(),
+            root_path: root.to_owned(),
             remaining: targets,
             partial_file: None,
         })
@@ -99,7 +99,7 @@ impl<'a> Download<'a> {
         let root = Arc::clone(&self.root);
         // Yields one result per file: `Ok(true)` if it was moved, or `Ok(false)` if it is lost.
         let move_batch = move || {
-            let (mut files, mut failure) = (Vec::new(), None);
+            let (mut temp_files, mut failure) = (Vec::new(), None);
             root.prefetch_names(batch.iter().map(|(file, _)| file));
             for move_result in parallel_files::map(&batch, |(file, source)| {
                 root.take_direct(file, source)?
@@ -107,23 +107,26 @@ impl<'a> Download<'a> {
                     .transpose()
             }) {
                 match move_result {
-                    Ok(Some(file)) => files.push(file),
+                    Ok(Some(file)) => temp_files.push(file),
                     other => {
                         failure = Some(other.map(|_| false));
                         break;
                     }
                 }
             }
-            let published = publish_all(&files).into_iter().zip(&files);
+            let published = publish_all(&temp_files).into_iter().zip(&temp_files);
             let published = published.map(|(result, file)| result.map(|()| file.remove_origin()));
             let results =
                 Vec::from_iter(published.map(|result| result.map(|()| true)).chain(failure));
-            root.close(files);
+            root.close(temp_files);
             Ok(results)
         };
-        for result in blocking(move_batch).await.map_err(file_error(&self.path))? {
+        for result in blocking(move_batch)
+            .await
+            .map_err(file_error(&self.root_path))?
+        {
             let next = &self.remaining[0];
-            if !result.map_err(file_error(&self.path.join(path_of(&next.target.name))))? {
+            if !result.map_err(file_error(&self.root_path.join(path_of(&next.target.name))))? {
                 let digest = next.digest();
                 return Err(ClientError::ContentMissing { digest });
             }
@@ -210,7 +213,7 @@ impl<'a> Download<'a> {
         } else if self.partial_file.is_none() && next[0].bytes() > PACK_BYTES {
             let (file, path) = (
                 next[0].clone(),
-                self.path.join(path_of(&next[0].target.name)),
+                self.root_path.join(path_of(&next[0].target.name)),
             );
             self.partial_file = Some(
                 blocking(move || root.resume_file(&file))
@@ -250,7 +253,7 @@ impl<'a> Download<'a> {
         file: &ResultFile,
     ) -> Option<Result<(), TransferFailure>> {
         let (link, batch) = (link.clone(), [file.clone()]);
-        let (root, path) = (Arc::clone(&self.root), self.path.clone());
+        let (root, root_path) = (Arc::clone(&self.root), self.root_path.clone());
         let request = BulkRequest::Get(vec![file.digest()]);
         let partial = self.partial_file.take();
         let (receive_result, partial) = on_transfer_thread(Box::pin(async move {
@@ -260,7 +263,7 @@ impl<'a> Download<'a> {
             let mut response = FileResponse::Stream(streams);
             let mut download = Download {
                 root,
-                path,
+                root_path,
                 remaining: &batch,
                 partial_file: partial,
             };
@@ -296,9 +299,9 @@ impl<'a> Download<'a> {
         let root = Arc::clone(&self.root);
         let published = blocking(move || Ok(write_batch(&root, received_files)))
             .await
-            .map_err(file_error(&self.path))?;
-        for (target, result) in batch.iter().zip(published) {
-            result.map_err(file_error(&self.path.join(path_of(&target.target.name))))?;
+            .map_err(file_error(&self.root_path))?;
+        for (file, publish_result) in batch.iter().zip(published) {
+            publish_result.map_err(file_error(&self.root_path.join(path_of(&file.target.name))))?;
             self.remaining = &self.remaining[1..];
         }
         receive_result
@@ -307,46 +310,46 @@ impl<'a> Download<'a> {
     async fn receive_file(
         &mut self,
         response: &mut FileResponse,
-        target: &ResultFile,
+        expected: &ResultFile,
     ) -> Result<ReceivedFile, TransferFailure> {
-        let path = self.path.join(path_of(&target.target.name));
-        let check_intact = |file, is_intact: bool| {
+        let path = self.root_path.join(path_of(&expected.target.name));
+        let check_intact = |received, is_intact: bool| {
             is_intact
-                .then_some(file)
+                .then_some(received)
                 .ok_or_else(|| TransferError::Refused(RefusalReason::WrongContents).into())
         };
-        let mut file = if let Some(file) = self.partial_file.take() {
-            file
+        let mut temp_file = if let Some(temp_file) = self.partial_file.take() {
+            temp_file
         } else {
-            let first_chunk = response.read(target, target.bytes()).await?;
-            if first_chunk.len() as u64 == target.bytes() {
-                let is_intact = *blake3::hash(&first_chunk).as_bytes() == target.digest().0;
+            let first_chunk = response.read(expected, expected.bytes()).await?;
+            if first_chunk.len() as u64 == expected.bytes() {
+                let is_intact = *blake3::hash(&first_chunk).as_bytes() == expected.digest().0;
                 return check_intact(ReceivedFile::InMemory(first_chunk), is_intact);
             }
-            let (root, target) = (Arc::clone(&self.root), target.clone());
-            blocking(move || write(root.create_file(&target)?, &first_chunk))
+            let (root, expected) = (Arc::clone(&self.root), expected.clone());
+            blocking(move || write(root.create_file(&expected)?, &first_chunk))
                 .await
                 .map_err(file_error(&path))?
         };
-        while file.written_bytes() < target.bytes() {
+        while temp_file.written_bytes() < expected.bytes() {
             match response
-                .read(target, target.bytes() - file.written_bytes())
+                .read(expected, expected.bytes() - temp_file.written_bytes())
                 .await
             {
                 Ok(chunk) => {
-                    file = blocking(move || write(file, &chunk))
+                    temp_file = blocking(move || write(temp_file, &chunk))
                         .await
                         .map_err(file_error(&path))?
                 }
                 Err(failure) => {
-                    self.partial_file = Some(file);
+                    self.partial_file = Some(temp_file);
                     return Err(failure);
                 }
             }
         }
-        file.keep_on_drop = false;
-        let is_intact = file.matches(target.digest());
-        check_intact(ReceivedFile::Written(Box::new(file)), is_intact)
+        temp_file.keep_on_drop = false;
+        let is_intact = temp_file.matches(expected.digest());
+        check_intact(ReceivedFile::Written(Box::new(temp_file)), is_intact)
     }
 }
 
@@ -403,21 +406,21 @@ impl FileResponse {
             }
             .into()
         };
-        let response = match self {
+        let receiving = match self {
             FileResponse::Ranges(ranges) => return ranges.read().await?.ok_or_else(missing_error),
             FileResponse::Stream(streams) => &mut streams.receiving,
         };
         let mut chunk_bytes_max = CHUNK_BYTES as u64;
         // At the start of a file, the stream has the file's length.
         if remaining == file.bytes() {
-            match stream::read_length(response).await? {
+            match stream::read_length(receiving).await? {
                 ABSENT => return Err(missing_error()),
                 bytes if bytes != remaining => return Err(TransferError::Protocol.into()),
                 _ => chunk_bytes_max = SMALL_BYTES,
             }
         }
         Ok(stream::read_small(
-            response,
+            receiving,
             remaining.min(chunk_bytes_max),
             &RateLimiter::default(),
         )

@@ -97,9 +97,9 @@ pub(super) async fn send_missing(
         }
         if is_sent_in_ranges(link, first.bytes) {
             let _offer_guard = uploads.offer_lock.lock().await;
-            let source = InputReader::open(&first).await?;
+            let reader = InputReader::open(&first).await?;
             let (_, answer) = send_request(link, &BulkRequest::Offer(first.file_ref())).await?;
-            send_ranges(link, source, answer, sent_bytes).await?;
+            send_ranges(link, reader, answer, sent_bytes).await?;
             continue;
         }
         // Send the following small files in the same request, up to about `PACK_BYTES`.
@@ -227,8 +227,8 @@ async fn send_files(
     let send_result = async {
         for file in large_files {
             stream::write(&mut streams.sending, &file.bytes.to_le_bytes()).await?;
-            let mut source = InputReader::open(file).await?;
-            source
+            let mut reader = InputReader::open(file).await?;
+            reader
                 .send(&mut streams.sending, file.bytes, sent_bytes)
                 .await?;
         }
@@ -273,10 +273,10 @@ async fn resume_upload(
     let (_, mut answer) = send_request(link, &BulkRequest::Resume(file.file_ref())).await?;
     // The master replies with the length of its partial file, as 8 bytes. It hashes that file
     // first, which can be slow, so wait for as long as the connection stays alive.
-    let mut offset = Vec::new();
-    while offset.len() < 8 && answer.read_arrived(1, &mut offset).await? == ReadStatus::Data {}
+    let mut reply = Vec::new();
+    while reply.len() < 8 && answer.read_arrived(1, &mut reply).await? == ReadStatus::Data {}
     let offset = u64::from_le_bytes(
-        offset
+        reply
             .try_into()
             .map_err(|_| TransferError::ConnectionLost)?,
     );
@@ -284,15 +284,15 @@ async fn resume_upload(
         return Ok(false);
     }
     uploads.resumed_at.store(offset, Ordering::Relaxed);
-    let mut source = InputReader::open(file).await?;
-    source.remaining = file
+    let mut reader = InputReader::open(file).await?;
+    reader.remaining = file
         .bytes
         .checked_sub(offset)
         .ok_or(TransferError::Protocol)?;
-    (&*source.source)
+    (&*reader.handle)
         .seek(SeekFrom::Start(offset))
         .map_err(file_error(&file.path))?;
-    match send_ranges(link, source, answer, &uploads.sent_bytes).await {
+    match send_ranges(link, reader, answer, &uploads.sent_bytes).await {
         // Either the master's partial file is damaged or the local file has changed. Upload the
         // whole file to find out.
         Err(TransferFailure::Permanent(ClientError::Transfer(TransferError::Refused(
@@ -305,21 +305,21 @@ async fn resume_upload(
 /// Sends the ranges of an offered file that the master requests, and waits for its `answer`.
 async fn send_ranges(
     link: &Link,
-    mut source: InputReader<'_>,
+    mut reader: InputReader<'_>,
     mut answer: impl Source,
     sent_bytes: &AtomicU64,
 ) -> Result<(), TransferFailure> {
     // `credit` reserves space for this file in the connection's send window.
     let (file_ref, credit) = (
-        source.file.file_ref(),
-        link.window().reserve_send(source.remaining),
+        reader.file.file_ref(),
+        link.window().reserve_send(reader.remaining),
     );
     let send = async {
-        while source.remaining > 0 {
+        while reader.remaining > 0 {
             let (mut sending, bytes) =
-                accept_range(link, file_ref, file_ref.bytes - source.remaining).await?;
+                accept_range(link, file_ref, file_ref.bytes - reader.remaining).await?;
             credit.renew();
-            source.send(&mut sending, bytes, sent_bytes).await?;
+            reader.send(&mut sending, bytes, sent_bytes).await?;
         }
         Ok::<(), TransferFailure>(())
     };
@@ -341,7 +341,7 @@ async fn send_ranges(
 /// a mixture of two versions (guarantee X4).
 struct InputReader<'a> {
     file: &'a OutgoingFile,
-    source: Arc<File>,
+    handle: Arc<File>,
     /// The file's metadata when it was opened, used to detect changes.
     stamp: Stamp,
     hasher: Box<blake3::Hasher>,
@@ -352,12 +352,12 @@ impl<'a> InputReader<'a> {
     async fn open(file: &'a OutgoingFile) -> Result<InputReader<'a>, ClientError> {
         let path = file.path.clone();
         let opened = blocking(move || open_file(&path)).await;
-        let (source, stamp) = opened
+        let (handle, stamp) = opened
             .map_err(file_error(&file.path))?
             .ok_or_else(|| file.changed_error())?;
         Ok(InputReader {
             file,
-            source: Arc::new(source),
+            handle: Arc::new(handle),
             stamp,
             hasher: Box::default(),
             remaining: file.bytes,
@@ -384,13 +384,13 @@ impl<'a> InputReader<'a> {
 
     async fn read(&mut self, bytes: u64) -> Result<Vec<u8>, ClientError> {
         self.remaining -= bytes;
-        let (source, mut hasher) = (Arc::clone(&self.source), std::mem::take(&mut self.hasher));
+        let (handle, mut hasher) = (Arc::clone(&self.handle), std::mem::take(&mut self.hasher));
         // Check for changes only when reading the last chunk.
         let path_to_check = (self.remaining == 0).then(|| self.file.path.clone());
         let (expected, stamp) = (self.file.file_ref(), self.stamp);
         let read = blocking(move || {
             let mut chunk = Vec::with_capacity(bytes as usize);
-            (&*source).take(bytes).read_to_end(&mut chunk)?;
+            (&*handle).take(bytes).read_to_end(&mut chunk)?;
             hasher.update(&chunk);
             let is_unchanged = path_to_check.is_none_or(|path| {
                 // Skip the digest check for a resumed upload, where only the master can hash the

@@ -193,7 +193,7 @@ impl Session {
             };
             let end = tokio::select! {
                 end = serve => end?,
-                (address, new) = files.address.dial_moved_when_silent(&link) => ConnectionEnd::Moved(address, new),
+                (new_address, new_link) = files.address.dial_moved_when_silent(&link) => ConnectionEnd::Moved(new_address, new_link),
             };
             files.address.set_disconnected();
             first_attempt = match end {
@@ -201,7 +201,9 @@ impl Session {
                     link.finish(CloseCode::Done).await;
                     return Ok(());
                 }
-                ConnectionEnd::Moved(address, new) => FirstAttempt::Link(address, new),
+                ConnectionEnd::Moved(new_address, new_link) => {
+                    FirstAttempt::Link(new_address, new_link)
+                }
                 // Another copy of this master, such as its standby, may have taken over.
                 ConnectionEnd::Lost(CloseReason::Closed(CloseCode::OtherCopy)) => {
                     FirstAttempt::Successor

@@ -215,7 +215,8 @@ impl Client {
             .await
     }
 
-    /// Returns the user's first submit that has tasks in a range, together with these tasks.
+    /// Returns the user's first submit that has tasks in `range`. The record lists only the tasks
+    /// in `range`.
     ///
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.

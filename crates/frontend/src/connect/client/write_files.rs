@@ -79,6 +79,7 @@ pub(crate) struct TempFile {
     task: TaskId,
     attributes: Option<FileAttributes>,
     places: Arc<ResultPlaces>,
+    /// The requested path: the download directory joined with the result's name.
     path: PathBuf,
 }
 
@@ -237,12 +238,12 @@ impl DownloadDir {
         }
         let path = self.path.join(path_of(name));
         let digest = Digest(*blake3::hash(target).as_bytes());
-        let file_name = self
+        let chosen_name = self
             .places
             .choose(dir.as_fd(), &file_name, &path, task, digest)?;
         let temp_name = random_name();
         rustix::fs::symlinkat(target, &dir, &temp_name)?;
-        let renamed = renameat(&dir, &temp_name, &dir, &*file_name);
+        let renamed = renameat(&dir, &temp_name, &dir, &*chosen_name);
         if renamed.is_err() {
             unlinkat(&dir, &temp_name, AtFlags::empty())?;
         }
@@ -341,26 +342,26 @@ impl TempFile {
         }
         let existing = rustix::fs::statat(&self.dir, &self.name, AtFlags::SYMLINK_NOFOLLOW).ok();
         if let Some(attributes) = self.attributes {
-            let previous_mode = existing.map(|existing| self.preserve_access(&existing));
-            self.set_attributes(attributes, previous_mode)?;
+            let replaced_mode = existing.map(|existing| self.preserve_access(&existing));
+            self.set_attributes(attributes, replaced_mode)?;
         }
         Ok(self)
     }
 
-    /// Sets the permissions and modification time. Keeps `previous_mode`, the mode of the replaced file,
-    /// unless the task set a non-default mode.
+    /// Sets the permissions and modification time. Keeps the mode of the replaced file, unless the
+    /// task set a non-default mode.
     fn set_attributes(
         &self,
         attributes: FileAttributes,
-        previous_mode: Option<u32>,
+        replaced_mode: Option<u32>,
     ) -> io::Result<()> {
-        let mode = match previous_mode {
+        let mode = match replaced_mode {
             _ if !has_default_mode(attributes) => Some(u32::from(attributes.mode)),
             // Add an execute bit for each read bit.
-            Some(previous_mode) if attributes.is_executable() => {
-                Some(previous_mode | (previous_mode & 0o444) >> 2)
+            Some(replaced_mode) if attributes.is_executable() => {
+                Some(replaced_mode | (replaced_mode & 0o444) >> 2)
             }
-            previous_mode => previous_mode,
+            replaced_mode => replaced_mode,
         };
         if let Some(mode) = mode {
             rustix::fs::fchmod(&self.file, Mode::from_raw_mode(mode))?;

@@ -18,14 +18,14 @@ impl DownloadDir {
     /// resumed.
     pub(crate) fn resume_file(&self, file: &ResultFile) -> io::Result<TempFile> {
         let mut temp = self.create_file(file)?;
-        let name = format!(
+        let partial_name = format!(
             ".muster-{}.part",
             &blake3::keyed_hash(&file.digest().0, temp.name.as_encoded_bytes()).to_hex()[..16]
         );
         // Locking the new, empty file shows whether this file system supports locks.
         if try_lock(&temp.file)
             && let Some(partial_file) =
-                open_and_lock(&temp.dir, &name, file, temp.file.metadata()?.uid())
+                open_and_lock(&temp.dir, &partial_name, file, temp.file.metadata()?.uid())
         {
             let mut hasher = Box::<blake3::Hasher>::default();
             temp.bytes = hasher.update_reader(&partial_file)?.count();
@@ -36,7 +36,7 @@ impl DownloadDir {
         // `temp` now refers to the partial file, so delete the empty file that was created above.
         unlinkat(
             &temp.dir,
-            std::mem::replace(&mut temp.temp_name, name),
+            std::mem::replace(&mut temp.temp_name, partial_name),
             AtFlags::empty(),
         )?;
         temp.keep_on_drop = true;
