@@ -15,11 +15,11 @@ pub(crate) fn map<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) 
     if items.len() <= 2 {
         return items.iter().map(work).collect();
     }
-    let (mut results, mut waits) = (Vec::with_capacity(items.len()), count_waits());
+    let (mut results, mut waits_before) = (Vec::with_capacity(items.len()), count_waits());
     while let Some(item) = items.get(results.len()) {
         let clock = Clock::start();
         results.push(work(item));
-        if clock.now().0 > SLOW_ITEM_THRESHOLD.0 && count_waits() > waits {
+        if clock.now().0 > SLOW_ITEM_THRESHOLD.0 && count_waits() > waits_before {
             // Raise the process-wide limit on helper threads. Only the first call has an effect.
             extend_budget();
             // `in_parallel` borrows helper threads that the whole process shares. Call it once per
@@ -30,7 +30,7 @@ pub(crate) fn map<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) 
             {
                 results.extend(in_parallel(chunk, THREADS, &work));
             }
-            waits = count_waits();
+            waits_before = count_waits();
         }
     }
     results

@@ -108,9 +108,11 @@ fn registered_projects(keys: Option<&Path>) -> Option<Vec<String>> {
 
 /// Lists the projects through the ssh tunnel.
 ///
-/// If the tunnel is down, a user's computer, which opens the tunnel with its own `login`, gets an
-/// empty list. A site, whose tunnel is opened from the other end, gets `None`, so that the caller
-/// tries the catalog directly.
+/// If the tunnel is down, the result depends on which end opens it:
+///
+/// - A user's computer opens the tunnel itself (`login` is set). The result is an empty list.
+/// - A site's tunnel is opened from the other end. The result is `None`, and the caller then tries
+///   the catalog directly.
 async fn tunnelled_projects(route: &SshRoute) -> Option<Vec<String>> {
     let names = route.query_tunnel(&RouteRequest::Projects).await.ok();
     names.or_else(|| route.settings.login.is_some().then(Vec::new))

@@ -144,10 +144,10 @@ impl CommandFiles {
                 .filter(|word| !sandbox_row.values.contains(&word.text));
             words.for_each(|word| search.warn_of_unexpanded_glob(&word.text));
         }
-        let original = (row != sandbox_row).then(|| command.row_words(row));
-        // The typed words can be paired with the sandbox words only if their counts match.
-        let original = original.filter(|original| original.len() == words.len());
-        for (original, word) in original.as_ref().unwrap_or(&words).iter().zip(&words) {
+        let original_words = (row != sandbox_row).then(|| command.row_words(row));
+        // The original words can be paired with the sandbox words only if their counts match.
+        let original_words = original_words.filter(|originals| originals.len() == words.len());
+        for (original, word) in original_words.as_ref().unwrap_or(&words).iter().zip(&words) {
             search.add_word_of_row(original, word, sandbox_row);
         }
         // Warn about file names that are known only at run time, such as `$dir/a.fq`. Check only
@@ -215,8 +215,10 @@ impl Search<'_, '_> {
             // The file follows `>` and is a declared output, so the local copy is an old result.
             return;
         }
-        if let Some((original, pattern)) = original.pattern.as_ref().zip(word.pattern.as_ref()) {
-            self.add_matches(original, pattern);
+        if let Some((original_pattern, pattern)) =
+            original.pattern.as_ref().zip(word.pattern.as_ref())
+        {
+            self.add_matches(original_pattern, pattern);
         }
         self.add_path(&original.text, &word.text);
         self.add_parts(&original.text, &word.text);
@@ -224,13 +226,13 @@ impl Search<'_, '_> {
 
     /// Adds the files in `--config=FILE`, `if=FILE` and `FILE,FILE`.
     fn add_parts(&mut self, original: &str, word: &str) {
-        for (original, part) in parts_of(original).zip(parts_of(word)) {
+        for (original_part, part) in parts_of(original).zip(parts_of(word)) {
             // Declared outputs are not uploaded. The exception is `--option=FILE`, for
             // compatibility with earlier releases.
             let is_option_value = word.starts_with('-') && word.ends_with(part);
-            let exists = || self.finder.entries.find(original) != LocalEntry::None;
+            let exists = || self.finder.entries.find(original_part) != LocalEntry::None;
             if is_option_value || exists() && !(self.declarations.outputs)().has_name(part) {
-                self.add_path(original, part);
+                self.add_path(original_part, part);
             }
         }
     }

@@ -103,9 +103,10 @@ pub struct Ensemble {
     site_inputs: Mutex<std::collections::BTreeMap<String, muster_proto::Digest>>,
     /// Inputs that workers on this host get straight from the local file system, without an upload.
     direct_inputs: Option<Mutex<DirectInputs>>,
+    /// The input options: `--input`, `--unpack` and so on. Empty for in-place tasks.
     inputs: Vec<InputOption>,
     excluded_paths: Arc<ExcludedPaths>,
-    /// The declared inputs of in-place tasks. They are only checked for changes, never uploaded.
+    /// The input options of in-place tasks. Their files are checked for changes, not uploaded.
     inputs_in_place: Vec<InputOption>,
     outputs: Vec<OutputOption>,
     /// The output name and destination path of each `--output-to`.
@@ -380,7 +381,8 @@ impl Ensemble {
         for output in downloaded_outputs
             .filter(|output| matches!(output.when, ReturnWhen::Always | ReturnWhen::Success))
         {
-            let name_of = |row: &Row, dir: String| {
+            // Yields the output's directory and name, unless it is a pattern or a directory.
+            let single_file_of = |row: &Row, dir: String| {
                 let name = output.name.fill_with(row, escape_pattern);
                 let is_file = !is_pattern(&name) && !self.is_directory(&name, row, &dir);
                 is_file.then_some((dir, name))
@@ -391,7 +393,7 @@ impl Ensemble {
             };
             // Without placeholders, all tasks use the same path. Only a directory can be shared.
             if !output.name.has_placeholders() && !output_dir.has_placeholders() {
-                match name_of(&Row::empty(), self.fill(output_dir, 0)) {
+                match single_file_of(&Row::empty(), self.fill(output_dir, 0)) {
                     Some((_, name)) => return Err(conflict_error(0, &name)),
                     None => continue,
                 }
@@ -401,7 +403,7 @@ impl Ensemble {
                 let Some(row) = self.sandbox_row(position) else {
                     break;
                 };
-                if let Some((dir, name)) = name_of(&row, self.fill(output_dir, position))
+                if let Some((dir, name)) = single_file_of(&row, self.fill(output_dir, position))
                     && !seen.insert(blake3::hash(format!("{dir}/{name}").as_bytes()))
                 {
                     return Err(conflict_error(row.number, &name));
@@ -472,10 +474,11 @@ impl Ensemble {
             sandbox_files.add_path(input_files, name, &local_path(path))?;
         }
         let predecessor_files = self.shared_passed_files()?;
-        for input in self.inputs.iter().filter(|input| {
-            !input.has_placeholders() && !input.is_only_from_predecessors(&row, &predecessor_files)
+        for option in self.inputs.iter().filter(|option| {
+            !option.has_placeholders()
+                && !option.is_only_from_predecessors(&row, &predecessor_files)
         }) {
-            sandbox_files.add_explicit(|files| input.add_to(files, input_files, &row, &row))?;
+            sandbox_files.add_explicit(|files| option.add_to(files, input_files, &row, &row))?;
         }
         self.note_site_inputs(input_files);
         let outputs = self.output_files(&row, Placeholders::Without)?;
@@ -532,20 +535,22 @@ impl Ensemble {
         input_files: &mut InputFiles,
         range: Range<u64>,
     ) -> Result<Prepared<ReadableTasks>, EnsembleError> {
-        let mut tasks = ReadableTasks::default();
+        let mut batch = ReadableTasks::default();
         for position in range {
             let Some(row) = self.sources.row(position) else {
                 break;
             };
             match self.task(input_files, &row) {
-                Ok(task) => tasks.tasks.push((position, task)),
-                Err(error @ EnsembleError::File { .. }) => tasks.unreadable.push((position, error)),
+                Ok(task) => batch.tasks.push((position, task)),
+                Err(error @ EnsembleError::File { .. }) => batch.unreadable.push((position, error)),
                 Err(error) => return Err(error),
             }
         }
-        Ok(Prepared::new(tasks, input_files))
+        Ok(Prepared::new(batch, input_files))
     }
 
+    /// Builds the task for `row`. `sandbox_files` gathers the names and paths of this task's files,
+    /// and `input_files` hashes them and queues them for upload with the whole batch.
     fn task(&self, input_files: &mut InputFiles, row: &Row) -> Result<TaskBody, EnsembleError> {
         let mut sandbox_files = SandboxFiles::new(row.number, &self.excluded_paths);
         let (sandbox_row, mut named_files) = name_arguments(row, self.file_finder.entries())?;
@@ -555,11 +560,11 @@ impl Ensemble {
         }
         let mut predecessor_files = self.row_passed_files(row, &sandbox_row)?;
         predecessor_files.extend(self.directory_updates(row, &predecessor_files)?);
-        for input in self.inputs.iter().filter(|input| {
-            input.has_placeholders() && !input.is_only_from_predecessors(row, &predecessor_files)
+        for option in self.inputs.iter().filter(|option| {
+            option.has_placeholders() && !option.is_only_from_predecessors(row, &predecessor_files)
         }) {
             sandbox_files
-                .add_explicit(|files| input.add_to(files, input_files, row, &sandbox_row))?;
+                .add_explicit(|files| option.add_to(files, input_files, row, &sandbox_row))?;
         }
         self.note_site_inputs(input_files);
         let outputs = self.output_files(&sandbox_row, Placeholders::With)?;
@@ -592,12 +597,12 @@ impl Ensemble {
         let mut inputs = self.local_inputs(sandbox_files, &predecessor_files, input_files)?;
         // Drop inputs that the template already provides, because an argument may name a shared
         // file.
-        let shared = self
+        let template_inputs = self
             .shared_inputs
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        inputs.retain(|input| !shared.contains(input));
-        drop(shared);
+        inputs.retain(|input| !template_inputs.contains(input));
+        drop(template_inputs);
         Ok(TaskBody {
             argv,
             inputs: inputs.into(),

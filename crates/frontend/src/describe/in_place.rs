@@ -47,13 +47,13 @@ impl DirectoryMarker {
             MarkerLifetime::Queue => hash[..16].to_owned(),
             MarkerLifetime::Command => format!("{}-{}", &hash[..16], std::process::id()),
         };
-        let state = dirs::state().ok().map(|state| state.join("in-place"));
+        let state_base = dirs::state().ok().map(|state| state.join("in-place"));
         // If the state directory is on another disk, use a hidden directory in an ancestor of the
         // user's directory.
-        let ancestor = directory.ancestors().skip(1);
-        let ancestor = ancestor.map(|ancestor| ancestor.join(".muster-in-place"));
+        let ancestors = directory.ancestors().skip(1);
+        let fallback_bases = ancestors.map(|ancestor| ancestor.join(".muster-in-place"));
         let mut last_error = io::Error::from(io::ErrorKind::NotFound);
-        for base in state.into_iter().chain(ancestor) {
+        for base in state_base.into_iter().chain(fallback_bases) {
             match create_private(&base, &name, metadata.dev()) {
                 Ok(path) => {
                     let in_place = in_place_settings(&directory, metadata.ino(), &path);

@@ -250,7 +250,7 @@ impl ChildProcesses {
         &mut self,
         plan: &FederationPlan,
         keys: &Path,
-        address: SocketAddr,
+        master_address: SocketAddr,
         shares_files: bool,
     ) -> Result<(), EmbeddedError> {
         let share_dir = |site: &str| {
@@ -265,7 +265,7 @@ impl ChildProcesses {
                 "--site",
                 &site,
                 "--parent",
-                &address.to_string(),
+                &master_address.to_string(),
                 "--share",
                 &share_dir,
             ];
@@ -282,11 +282,11 @@ impl ChildProcesses {
             self.supervise(foreman);
         }
         if parents.is_empty() {
-            parents.push((address, HOME_SITE.to_owned()));
+            parents.push((master_address, HOME_SITE.to_owned()));
         }
         for (n, (parent, site)) in (1..=plan.workers).zip(parents.iter().cycle()) {
-            let worker = plan.worker(n, *parent, site, &share_dir(site));
-            let worker = ChildProcess::start(worker.with_keys(keys))?;
+            let spec = plan.worker(n, *parent, site, &share_dir(site));
+            let worker = ChildProcess::start(spec.with_keys(keys))?;
             self.kill_signals.push(worker.kill_signal());
             self.supervise(worker);
         }

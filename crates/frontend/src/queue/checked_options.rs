@@ -62,8 +62,8 @@ impl CheckedOptions {
     ) -> Result<CheckedOptions, CallError> {
         options.check()?;
         // An `in_place` task runs in the user's directory. A worker verifies that it sees this
-        // directory by looking for a marker there. The marker must outlive this process, because
-        // tasks may still be queued when the process exits.
+        // directory by looking for a marker on the same file system. The marker must outlive this
+        // process, because tasks may still be queued when the process exits.
         let create_marker =
             || DirectoryMarker::create(MarkerLifetime::Queue).map(|(_, settings)| settings);
         let in_place = options.in_place.then(create_marker).transpose()?;
@@ -204,6 +204,7 @@ pub fn input_name(path: &str) -> Result<String, CallError> {
 /// into a directory of that name: `*.fq=data` yields `data/a.fq`.
 fn expand_patterns(task: &mut NewTask, excluded: &ExcludedPaths) -> Result<(), CallError> {
     for input in std::mem::take(&mut task.inputs) {
+        // Only a plain path can be a pattern. Other inputs get an empty `text`, and are kept.
         let text = match &input.source {
             InputSource::Path(path) if input.kind.is_none() => {
                 os_text::encode(path.as_os_str().as_encoded_bytes()).into_owned()

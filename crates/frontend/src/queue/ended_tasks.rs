@@ -106,21 +106,22 @@ impl OutcomeReceiver {
         });
         let places = Arc::new(ResultPlaces::default());
         let destinations = |task| Destinations::Declared(Arc::clone(&declared_outputs[&task]));
-        let streams = download(client, &self.streams_dir, &places, &outcomes, destinations).await?;
+        let all_streams =
+            download(client, &self.streams_dir, &places, &outcomes, destinations).await?;
         let mut write_failures = BTreeMap::<_, Vec<_>>::new();
         for result in places.take_unplaced() {
             write_failures.entry(result.task).or_default().push(result);
         }
-        let results = records
+        let numbered_outcomes = records
             .iter()
             .map(|record| record.number)
-            .zip(outcomes.iter().zip(&streams));
+            .zip(outcomes.iter().zip(&all_streams));
         let fallback_dirs = state
             .map_rows
-            .add_results(client, results, &places, &write_failures)
+            .add_results(client, numbered_outcomes, &places, &write_failures)
             .await;
         let mut ended_tasks = Vec::with_capacity(outcomes.len());
-        for ((outcome, record), streams) in outcomes.iter().zip(records).zip(streams) {
+        for ((outcome, record), streams) in outcomes.iter().zip(records).zip(all_streams) {
             let mut files = match &outcome.kind {
                 OutcomeKind::Ran {
                     ran: run_result, ..
@@ -128,9 +129,9 @@ impl OutcomeReceiver {
                 OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => DownloadedFiles::default(),
             };
             self.unsaved().remove(&outcome.task);
-            if let Some(results) = write_failures.get(&outcome.task) {
+            if let Some(failures) = write_failures.get(&outcome.task) {
                 files.error =
-                    Some(self.note_unsaved(&results[0], fallback_dirs.get(&outcome.task)));
+                    Some(self.note_unsaved(&failures[0], fallback_dirs.get(&outcome.task)));
             }
             detach_streams(&mut files).await;
             state.notes.add(record.number, outcome);
@@ -285,9 +286,9 @@ impl DownloadedFiles {
 /// Maximum number of paths whose last writer is remembered.
 const LAST_WRITERS_MAX: usize = 100_000;
 
-/// Returns what is needed, besides their contents, to recreate the outputs that stay at a site:
-/// first the names of the executable files, then a reference to each archive of symbolic links and
-/// empty directories.
+/// Describes the layout of the outputs that stay at a site, so that they can be recreated. The list
+/// has the names of the executable files, followed by a reference to each archive of symbolic links
+/// and empty directories.
 fn site_layout(run_result: &RunResult) -> Vec<String> {
     let executables = run_result
         .outputs

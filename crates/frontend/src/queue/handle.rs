@@ -266,8 +266,8 @@ impl QueueHandle {
             .dependencies
             .iter()
             .filter(|dependency| dependency.first != TaskId(0));
-        if let Some(unknown_task) = numbered.find(|dependency| dependency.last.0 >= number) {
-            let unknown_task = unknown_task.last.0;
+        if let Some(dependency) = numbered.find(|dependency| dependency.last.0 >= number) {
+            let unknown_task = dependency.last.0;
             return Err(CallError::invalid(format!(
                 "task {unknown_task} is not in this queue"
             )));
@@ -285,12 +285,14 @@ impl QueueHandle {
             let private_template = Arc::make_mut(&mut template);
             (private_template.features, private_template.counted) = Default::default();
         }
-        let mut task = self.prepare(number, &self.intern_template(&template), task)?;
-        if let Err(error) = super::site_data::add_destinations(self, options.options(), &mut task) {
-            self.discard(task);
+        let mut prepared = self.prepare(number, &self.intern_template(&template), task)?;
+        if let Err(error) =
+            super::site_data::add_destinations(self, options.options(), &mut prepared)
+        {
+            self.discard(prepared);
             return Err(error);
         }
-        self.send_task(task)
+        self.send_task(prepared)
     }
 
     /// Hashes a task's inputs, and submits it under a previously reserved number. The task is
@@ -319,7 +321,7 @@ impl QueueHandle {
             // The task runs in the user's directory, so its outputs need no download.
             destinations.clear();
         }
-        let (files, local_inputs) = if task.inputs.is_empty() {
+        let (body_with_inputs, local_inputs) = if task.inputs.is_empty() {
             (TaskBody::default(), Vec::new())
         } else {
             self.inputs
@@ -330,7 +332,7 @@ impl QueueHandle {
             argv,
             outputs: outputs.into(),
             dependencies: task.dependencies.into(),
-            ..files
+            ..body_with_inputs
         };
         if let Err(error) = check_limits(template, &body) {
             self.inputs.release_buffers(buffers);

@@ -123,36 +123,39 @@ impl QueueInputs {
         path: &Path,
         excluded: &ExcludedPaths,
     ) -> io::Result<Vec<(String, QueueInput)>> {
-        let DirectoryFiles { separate, archived } = list_directory(path, excluded)?;
+        let DirectoryFiles {
+            separate,
+            archived: entry_groups,
+        } = list_directory(path, excluded)?;
         let mut inputs = Vec::new();
         for file in separate {
             let name = os_text::encode_except(&file.name, char::is_control).into_owned();
             inputs.push((name, self.add_file(&file.path)?));
         }
-        let (cached_archives, mut archives) = (self.directories.take(path), Vec::new());
-        // Reuse a cached archive if its stamp, a digest of its entries' metadata, is unchanged.
-        let pack_result = archived.iter().try_for_each(|entries| {
+        let (old_archives, mut new_archives) = (self.directories.take(path), Vec::new());
+        // Reuse an old archive if its stamp, a digest of its entries' metadata, is unchanged.
+        let pack_result = entry_groups.iter().try_for_each(|entries| {
             let stamp = stamp_of(entries)?;
-            let file = match cached_archives
+            let file = match old_archives
                 .iter()
                 .find(|archive| stamp.is_some() && archive.stamp == stamp)
             {
-                Some(cached) => self.add_archive_reference(cached.file).file,
+                Some(old) => self.add_archive_reference(old.file).file,
                 None => self.add_archive(entries)?.file,
             };
-            archives.push(CachedArchive { stamp, file });
+            new_archives.push(CachedArchive { stamp, file });
             io::Result::Ok(())
         });
-        // The cache now holds one reference to each archive. Add a second reference for the task.
+        // Each new archive has one reference, for the cache. Add a second reference for the task.
         if pack_result.is_ok() {
-            let archive_inputs = archives
+            let archive_inputs = new_archives
                 .iter()
                 .map(|archive| self.add_archive_reference(archive.file));
             inputs.extend(archive_inputs.map(|input| (String::new(), input)));
         }
-        let evicted = self.directories.insert(path, archives);
+        let evicted = self.directories.insert(path, new_archives);
         self.release_buffers(
-            cached_archives
+            old_archives
                 .iter()
                 .chain(&evicted)
                 .map(|archive| archive.file.digest),

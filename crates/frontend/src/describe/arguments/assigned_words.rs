@@ -12,9 +12,12 @@ use super::script_words::{CommandWord, expand, text_of};
 /// A shell word after its placeholders and variables have been substituted.
 type Value = Vec<WordPart>;
 
-/// Expands the words that use known variables. `values` holds the values of each placeholder.
-pub(super) fn assigned_words(script: &Script, values: &[Vec<String>]) -> Vec<CommandWord> {
-    read_computed(script, values).words
+/// Expands the words that use known variables.
+pub(super) fn assigned_words(
+    script: &Script,
+    placeholder_values: &[Vec<String>],
+) -> Vec<CommandWord> {
+    read_computed(script, placeholder_values).words
 }
 
 /// The result of evaluating a script's *computed* words: the words that contain a variable or a
@@ -31,15 +34,14 @@ pub(super) struct ComputedWords {
     pub unassigned: BTreeSet<String>,
 }
 
-/// Evaluates the words that contain variables or command substitutions. `values` holds the values
-/// of each placeholder.
-pub(super) fn read_computed(script: &Script, values: &[Vec<String>]) -> ComputedWords {
+/// Evaluates the words that contain variables or command substitutions.
+pub(super) fn read_computed(script: &Script, placeholder_values: &[Vec<String>]) -> ComputedWords {
     let mut computed = ComputedWords::default();
     if !script.words.iter().any(|word| word.is_computed) {
         return computed;
     }
     let mut variables = KnownVariables {
-        placeholder_values: values,
+        placeholder_values,
         unassigned: BTreeSet::new(),
         known: HashMap::from([("PWD".to_owned(), vec![quoted(".")])]),
     };

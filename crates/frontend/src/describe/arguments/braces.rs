@@ -128,9 +128,10 @@ fn read_plus(content: &str, sources: &ArgumentSources) -> Option<Braces> {
     if !sources.has_plus() {
         // Without `--plus`, report only forms that start with `%`, `#` or `/`, such as `{%.gz}`.
         // Those that start with a comma or colon are common in shell and Python code.
-        let is_plus_form = form.starts_with(['%', '#', '/']) && !form.contains(char::is_whitespace);
-        let is_plus_form =
-            is_plus_form && (Edit::parse_plus(form).is_some() || ["##", "0#"].contains(&content));
+        let has_plus_operator =
+            form.starts_with(['%', '#', '/']) && !form.contains(char::is_whitespace);
+        let is_plus_form = has_plus_operator
+            && (Edit::parse_plus(form).is_some() || ["##", "0#"].contains(&content));
         return is_plus_form.then_some(Braces::Doubtful(Doubt::NeedsPlus));
     }
     // `{##}` is the number of tasks, and `{0#}` is the task's number padded to the same width.
@@ -158,8 +159,8 @@ fn read_plus(content: &str, sources: &ArgumentSources) -> Option<Braces> {
 fn read_name(before: &str, name: &str, sources: &ArgumentSources) -> Braces {
     /// Statements that form a complete awk program, as in `{print}`.
     const STATEMENTS: [&str; 5] = ["print", "next", "exit", "getline", "nextfile"];
-    if let Some((name, format)) = name.split_once(':')
-        && sources.find(name).is_some()
+    if let Some((column_name, format)) = name.split_once(':')
+        && sources.find(column_name).is_some()
         && format.ends_with(['d', 'e', 'f', 'g', 's'])
         && format.contains(|character: char| character.is_ascii_digit())
         && !format.contains(char::is_whitespace)

@@ -168,7 +168,9 @@ impl Parser<'_> {
                     Construct::Single | Construct::Escaped => {
                         self.read_single_quoted(*character, innermost)
                     }
-                    Construct::Arithmetic(depth) => self.read_arithmetic(*character, depth),
+                    Construct::Arithmetic(parentheses) => {
+                        self.read_arithmetic(*character, parentheses)
+                    }
                 },
             }
         }
@@ -298,17 +300,17 @@ impl Parser<'_> {
         }
     }
 
-    fn read_arithmetic(&mut self, character: char, depth: u32) {
-        let new_depth = match character {
+    fn read_arithmetic(&mut self, character: char, parentheses: u32) {
+        let parentheses_after = match character {
             '`' => return self.read_substitution(),
             '$' if self.peek(1) == Some('(') => return self.read_substitution(),
-            '(' => depth + 1,
-            ')' if depth == 1 => return self.pop(),
-            ')' => depth - 1,
-            _ => depth,
+            '(' => parentheses + 1,
+            ')' if parentheses == 1 => return self.pop(),
+            ')' => parentheses - 1,
+            _ => parentheses,
         };
         if let Some(open) = self.construct_stack.last_mut() {
-            *open = Construct::Arithmetic(new_depth);
+            *open = Construct::Arithmetic(parentheses_after);
         }
         self.position += 1;
     }

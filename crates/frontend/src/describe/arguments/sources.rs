@@ -418,11 +418,11 @@ impl ArgumentSources {
         if position >= self.len() {
             return None;
         }
-        let position = self
+        let original_position = self
             .orders
             .iter()
             .try_rfold(position, |position, order| order.old_position(position))?;
-        self.row_by_number(position + 1)
+        self.row_by_number(original_position + 1)
     }
 
     /// Returns the arguments of the task with this number, whether it is selected or not.
@@ -503,8 +503,8 @@ impl ArgumentSources {
     }
 }
 
-/// Splits a command line at `:::` and its variants into the command and its sources. `read` reads a file; `-` is
-/// standard input.
+/// Splits a command line at `:::` and its variants into the command and its sources. `read` reads a
+/// file; `-` is standard input.
 ///
 /// # Errors
 /// Fails if there is no command, a `:::+` follows no source, or a file cannot be read.

@@ -38,11 +38,11 @@ impl ParsedCommand {
         entries: &LocalEntries,
     ) -> ParsedCommand {
         let shell = &spec.options.shell;
-        let shell_command = match words {
-            [shell_command] if !spec.is_verbatim => Some(shell_command),
+        let single_string = match words {
+            [text] if !spec.is_verbatim => Some(text),
             _ => None,
         };
-        let shell_command = shell_command.filter(|shell_command| {
+        let shell_command = single_string.filter(|text| {
             if let Some(map) = &spec.map {
                 // The command comes from Python's `map`, which says whether it is shell code.
                 return map.is_line;
@@ -52,8 +52,8 @@ impl ParsedCommand {
             // - the string looks like shell code and names no file, or
             // - the string is just `{}`, and the arguments that replace it are shell commands.
             !shell.is_default()
-                || is_shell_line(shell_command) && !entries.contains(shell_command)
-                || *shell_command == "{}" && has_command_lines(sources)
+                || is_shell_line(text) && !entries.contains(text)
+                || *text == "{}" && has_command_lines(sources)
         });
         let given_pattern = match shell_command {
             Some(shell_command) => {

@@ -169,8 +169,9 @@ impl InputOption {
 
     /// Returns the files that the input names, without reading them.
     pub(super) fn plan(&self, row: &Row, sandbox_row: &Row) -> Vec<PlannedInput> {
+        // Find the first split that names local files. `matches` is `Some` if its path is a glob.
         let local_match = self.splits.iter().find_map(|split| {
-            let (text, pattern) = (
+            let (source, pattern) = (
                 split.file_path(row)?,
                 split.path.fill_with(row, escape_pattern),
             );
@@ -178,7 +179,7 @@ impl InputOption {
             let matches = matches
                 .flatten()
                 .filter(|_| split.kind == InputOptionKind::Path);
-            (matches.is_some() || local_path(&text).exists()).then_some((split, text, matches))
+            (matches.is_some() || local_path(&source).exists()).then_some((split, source, matches))
         });
         // A URL or a file at a site does not exist locally. Use the split at the last `=`, which
         // has index 1, or the only split if the value has no `=`.
@@ -211,8 +212,9 @@ impl InputOption {
         matches.into_iter().map(to_input).collect()
     }
 
-    /// Returns the split whose path exists locally or at a site. Falls back to the longest path, so
-    /// that the error message shows all of it.
+    /// Returns the split whose path exists. Looks for a local path, then for a glob with matches,
+    /// and then for a file at a site. Falls back to the longest path, so that the error message
+    /// shows all of it.
     fn choose_split(&self, input_files: &mut InputFiles, row: &Row) -> &SplitInput {
         if let [only] = &self.splits[..] {
             return only;

@@ -24,11 +24,13 @@ use crate::records::dirs;
 /// because the master may delete it once the tasks of earlier batches have ended.
 #[derive(Debug, Default)]
 pub struct InputFiles {
+    /// The on-disk cache of digests, which outlives this command.
     hash_cache: DiskHashCache,
     /// Digests that were just computed to find out which inputs changed since an earlier run. They
     /// are reused here to avoid hashing the files twice.
     pub(crate) just_hashed: crate::records::fingerprint::HashedFiles,
-    hashed: BTreeMap<PathBuf, HashedFile>,
+    /// Cache of the files that this or an earlier batch has added.
+    added_files: BTreeMap<PathBuf, HashedFile>,
     /// Cache of packed directories, so that each is read once however many tasks name it.
     directories: BTreeMap<PathBuf, Arc<PackedDirectory>>,
     /// The number of files listed in `directories`.
@@ -119,7 +121,7 @@ impl InputFiles {
                 let copy = self.take_snapshot(path, metadata.len()).map_err(to_error)?;
                 self.add_generated(&copy).map_err(to_error)?
             }
-            hashed => hashed.map_err(to_error)?,
+            result => result.map_err(to_error)?,
         };
         Ok((file, attributes))
     }
@@ -139,23 +141,25 @@ impl InputFiles {
 
     fn hash_file(&mut self, path: &Path, metadata: &Metadata) -> io::Result<FileRef> {
         let stamp = Stamp::of(metadata);
-        if let Some(hashed) = self.hashed.get(path)
-            && hashed.stamp == stamp
+        if let Some(added) = self.added_files.get(path)
+            && added.stamp == stamp
         {
-            return Ok(self.queue_upload(hashed.file, path));
+            return Ok(self.queue_upload(added.file, path));
         }
         if !metadata.is_file() {
             return Err(io::Error::other("not a regular file"));
         }
         let (digest, bytes) = match self.just_hashed.get(path) {
-            Some((hashed, digest)) if *hashed == stamp => (*digest, stamp.size),
+            Some((stamp_when_hashed, digest)) if *stamp_when_hashed == stamp => {
+                (*digest, stamp.size)
+            }
             Some(_) | None => self.hash_cache.hash(path)?,
         };
         let file = self.queue_upload(FileRef { digest, bytes }, path);
-        if self.hashed.len() >= HASHED_FILES_MAX {
-            self.hashed.clear();
+        if self.added_files.len() >= HASHED_FILES_MAX {
+            self.added_files.clear();
         }
-        self.hashed
+        self.added_files
             .insert(path.to_owned(), HashedFile { stamp, file });
         Ok(file)
     }

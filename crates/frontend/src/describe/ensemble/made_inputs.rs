@@ -145,7 +145,8 @@ impl Ensemble {
         })
     }
 
-    /// Hashes a task's local inputs, except those that a predecessor's output replaces.
+    /// Hashes a task's local inputs, except those that a predecessor's output replaces. Such an
+    /// output is either named by `--input-from`, or inferred and listed in `predecessor_files`.
     pub(super) fn local_inputs(
         &self,
         mut sandbox_files: SandboxFiles,
@@ -153,14 +154,14 @@ impl Ensemble {
         input_files: &mut InputFiles,
     ) -> Result<Vec<InputFile>, EnsembleError> {
         // Task numbers start at 1, so 0 selects only the dependencies that all tasks share.
-        let outputs: Vec<Dependency> = self
+        let input_from_files: Vec<Dependency> = self
             .dependencies_of(0)
             .filter(|dependency| dependency.output().is_some())
             .collect();
-        if let Some(name) = find_name_conflict(&outputs, sandbox_files.explicit_names()) {
+        if let Some(name) = find_name_conflict(&input_from_files, sandbox_files.explicit_names()) {
             return Err(EnsembleError::ConflictingInputName(name.clone()));
         }
-        for name in outputs
+        for name in input_from_files
             .iter()
             .chain(predecessor_files)
             .filter_map(Dependency::input_name)

@@ -227,17 +227,17 @@ impl Ensemble {
         sandbox_row: &Row,
     ) -> Result<Vec<Dependency>, EnsembleError> {
         let passed = &self.passed_files;
-        let task_indexes = self.dependencies_of(sandbox_row.number);
-        let task_indexes = task_indexes.filter_map(|dependency| {
+        let own_predecessor_indexes = self.dependencies_of(sandbox_row.number);
+        let own_predecessor_indexes = own_predecessor_indexes.filter_map(|dependency| {
             passed
                 .per_task
                 .get(&dependency.last)
                 .filter(|_| dependency.first == dependency.last)
         });
-        let words = || -> Vec<CommandWord> {
+        let collect_words = || -> Vec<CommandWord> {
             let values = sandbox_row.values.iter().cloned().map(CommandWord::literal);
-            let words = self.command_pattern.row_words(sandbox_row).into_iter();
-            words
+            let row_words = self.command_pattern.row_words(sandbox_row).into_iter();
+            row_words
                 .chain(values)
                 .chain(self.inputs.iter().filter_map(|input| input.as_word(row)))
                 .chain(self.command_pattern.shared_words())
@@ -246,26 +246,26 @@ impl Ensemble {
         // With `--after-each`, the two steps may have different argument lists. New task 1 may then
         // name a file that predecessor 2 writes, so also search every predecessor that writes a
         // named file.
-        let command_words = if passed.writers.is_empty() {
+        let words = if passed.writers.is_empty() {
             Vec::new()
         } else {
-            words()
+            collect_words()
         };
-        let paths = command_words
+        let paths = words
             .iter()
             .flat_map(|word| [word.text.as_str()].into_iter().chain(parts_of(&word.text)));
         let writers =
             BTreeSet::from_iter(paths.filter_map(|path| *passed.writers.get(&normalize(path))?));
         let writer_indexes = writers.iter().map(|writer| &passed.per_task[writer]);
         let indexes = Vec::from_iter(
-            task_indexes
+            own_predecessor_indexes
                 .chain([&passed.common])
                 .chain(writer_indexes)
                 .chain([&passed.ancestors]),
         );
         self.match_words(&indexes, || {
             self.warn_of_stale_inputs(&indexes, row);
-            words()
+            collect_words()
         })
     }
 
@@ -291,11 +291,11 @@ impl Ensemble {
         }
     }
 
-    /// Returns a dependency on each output in `indexes` that one of the command's `words` names.
+    /// Returns a dependency on each output in `indexes` that a word of the command names.
     fn match_words(
         &self,
         indexes: &[&OutputIndex],
-        words: impl FnOnce() -> Vec<CommandWord>,
+        collect_words: impl FnOnce() -> Vec<CommandWord>,
     ) -> Result<Vec<Dependency>, EnsembleError> {
         if indexes.iter().all(|index| {
             index.by_destination.is_empty() && index.by_name.is_empty() && index.patterns.is_empty()
@@ -303,7 +303,7 @@ impl Ensemble {
             return Ok(Vec::new());
         }
         let mut outputs_by_path: BTreeMap<String, Output> = BTreeMap::new();
-        for word in words().iter().filter(|word| !word.is_overwritten) {
+        for word in collect_words().iter().filter(|word| !word.is_overwritten) {
             // Later matches overwrite earlier ones. Iterate in reverse, so that the first index
             // (the task's own predecessor) wins.
             for index in indexes.iter().rev() {
@@ -313,10 +313,11 @@ impl Ensemble {
                 let paths = [word.text.as_str()].into_iter().chain(parts_of(&word.text));
                 for path in paths.filter(|path| !path.starts_with('/')).map(normalize) {
                     let exact_matches = index.at_or_below(&path);
-                    let matched = exact_matches
+                    let pattern_match = exact_matches
                         .is_empty()
                         .then(|| self.match_patterns(index, &path));
-                    outputs_by_path.extend(exact_matches.into_iter().chain(matched.flatten()));
+                    outputs_by_path
+                        .extend(exact_matches.into_iter().chain(pattern_match.flatten()));
                 }
             }
         }
@@ -332,8 +333,8 @@ impl Ensemble {
                     || ancestor != path && outputs_by_path.contains_key(ancestor)
             })
         };
-        let passed = outputs_by_path.iter().filter(|(path, _)| !is_covered(path));
-        let passed = Vec::from_iter(passed.filter_map(|(path, output)| {
+        let needed_outputs = outputs_by_path.iter().filter(|(path, _)| !is_covered(path));
+        let dependencies = Vec::from_iter(needed_outputs.filter_map(|(path, output)| {
             let kind = DependencyKind::of_output(
                 RelPath::new(&output.name).ok()?,
                 RelPath::new(path).ok()?,
@@ -344,7 +345,7 @@ impl Ensemble {
                 kind,
             })
         }));
-        match passed.first() {
+        match dependencies.first() {
             Some(first) if self.in_place().is_some() => Err(EnsembleError::PassedInPlace {
                 task: first.last,
                 name: first
@@ -352,8 +353,8 @@ impl Ensemble {
                     .map(ToString::to_string)
                     .unwrap_or_default(),
             }),
-            _ if passed.len() >= PREDECESSORS_MAX => Err(EnsembleError::ManyPassedFiles),
-            _ => Ok(passed),
+            _ if dependencies.len() >= PREDECESSORS_MAX => Err(EnsembleError::ManyPassedFiles),
+            _ => Ok(dependencies),
         }
     }
 
@@ -424,11 +425,11 @@ impl OutputIndex {
             .end
             .filter(|end| end.failure.is_none())
             .map(|end| &end.delivered);
-        let mut delivered = delivered
+        let mut delivered_paths = delivered
             .into_iter()
             .flatten()
             .map(|(path, _)| start.locate(path));
-        if start.is_in_place || delivered.any(|path| path.starts_with(current_dir)) {
+        if start.is_in_place || delivered_paths.any(|path| path.starts_with(current_dir)) {
             // Still add the outputs that are kept at a site, because they are never downloaded.
             return planned
                 .site_outputs
@@ -440,6 +441,8 @@ impl OutputIndex {
         }
     }
 
+    /// Indexes one declared output name or pattern. `dir` is the prefix of its destination, or
+    /// `None` if it is not downloaded below the current directory.
     fn add_name(&mut self, task: TaskId, name: &str, dir: Option<&str>) {
         if is_pattern(name) {
             // Ignore catch-all patterns, which would match every word of the command.
@@ -500,8 +503,8 @@ impl OutputIndex {
             .collect()
     }
 
-    /// Returns the outputs at or below `path`. If `path` is inside an output directory, returns
-    /// that part of the output.
+    /// Returns the outputs at or below `path`. If `path` is `d/x` and a task declares the directory
+    /// `d`, the result has `d/x` as an output of that task.
     fn at_or_below(&self, path: &str) -> Vec<(String, Output)> {
         let enclosing = with_directories(path).find_map(|ancestor| {
             let output = self

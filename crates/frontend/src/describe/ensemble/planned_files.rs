@@ -35,8 +35,8 @@ pub struct EnsembleTask<'a> {
 impl Ensemble {
     /// Returns the warnings about the command and its files that were added since the last call.
     pub fn take_warnings(&self) -> Vec<String> {
-        let mut warnings = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut warnings = std::mem::take(&mut *warnings);
+        let mut pending = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut warnings = std::mem::take(&mut *pending);
         warnings.extend(self.file_finder.take_warnings());
         warnings
     }
@@ -169,7 +169,7 @@ impl Ensemble {
     /// Returns the inputs that all tasks share.
     pub(super) fn shared_plan(&self) -> Vec<PlannedInput> {
         let options = self.inputs.iter().filter(|input| !input.has_placeholders());
-        let options = options.flat_map(|input| input.plan(&Row::empty(), &Row::empty()));
+        let option_inputs = options.flat_map(|input| input.plan(&Row::empty(), &Row::empty()));
         // Task numbers start at 1, so 0 selects only the dependencies that all tasks share.
         let predecessor_inputs = self.dependencies_of(0).filter_map(|dependency| {
             let (name, source) = (
@@ -180,7 +180,7 @@ impl Ensemble {
         });
         let named_files = self.command_files.iter().cloned().map(PlannedInput::from);
         predecessor_inputs
-            .chain(options)
+            .chain(option_inputs)
             .chain(named_files)
             .collect()
     }
@@ -193,8 +193,8 @@ impl Ensemble {
         };
         named_files.extend(self.find_row_files(row, &sandbox_row));
         let options = self.inputs.iter().filter(|input| input.has_placeholders());
-        let options = options.flat_map(|input| input.plan(row, &sandbox_row));
-        options
+        let option_inputs = options.flat_map(|input| input.plan(row, &sandbox_row));
+        option_inputs
             .chain(named_files.into_iter().map(PlannedInput::from))
             .collect()
     }
@@ -223,7 +223,7 @@ impl Ensemble {
 
     pub(super) fn declared_outputs(&self) -> &DeclaredOutputs {
         self.declared_outputs.get_or_init(|| {
-            let mut declarations = DeclaredOutputs::default();
+            let mut declared = DeclaredOutputs::default();
             let differs_per_row = self
                 .outputs
                 .iter()
@@ -234,9 +234,9 @@ impl Ensemble {
             {
                 self.output_names(&row)
                     .iter()
-                    .for_each(|name| declarations.add(name));
+                    .for_each(|name| declared.add(name));
             }
-            declarations
+            declared
         })
     }
 

@@ -137,10 +137,10 @@ impl SandboxFiles {
             .map_err(to_error)?;
         for file in &packed.separate {
             let relative_name = os_text::encode_except(&file.name, char::is_control);
-            let name = format!("{name}/{relative_name}");
-            let name =
-                RelPath::new(&name).map_err(|source| EnsembleError::Name { name, source })?;
-            self.add_file(input_files, name, &file.path)?;
+            let text = format!("{name}/{relative_name}");
+            let file_name =
+                RelPath::new(&text).map_err(|source| EnsembleError::Name { name: text, source })?;
+            self.add_file(input_files, file_name, &file.path)?;
         }
         let archives = packed.archives.clone();
         self.insert(

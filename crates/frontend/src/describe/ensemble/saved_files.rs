@@ -56,16 +56,16 @@ impl Ensemble {
                 .to(&path)
                 .last()
                 .filter(|delivery| delivery.sibling_files.len() > 1);
-            let Some(saved) =
+            let Some(delivery) =
                 last_delivery.filter(|delivery| !handled_tasks.contains(&delivery.source))
             else {
                 continue;
             };
             // A file that has changed since its download no longer counts as a saved file.
-            if !is_intact(input_files, &path, saved.digest) {
+            if !is_intact(input_files, &path, delivery.digest) {
                 continue;
             }
-            let files = saved
+            let siblings = delivery
                 .sibling_files
                 .iter()
                 .filter(|(_, digest)| *digest != 0);
@@ -73,15 +73,14 @@ impl Ensemble {
             // as `out.t7`. The local `out` then does not match the checkpoint, so the set is
             // unusable.
             let is_renamed =
-                |path: &Path| path.extension() == Some(saved.source.task.to_string().as_ref());
-            if files
-                .clone()
-                .all(|(path, digest)| is_intact(input_files, path, *digest) && !is_renamed(path))
-            {
-                for (name, path) in sandbox_names_of(saved, &name, &path) {
-                    sandbox_files.add_path(input_files, &name, path)?;
+                |path: &Path| path.extension() == Some(delivery.source.task.to_string().as_ref());
+            if siblings.clone().all(|(sibling, digest)| {
+                is_intact(input_files, sibling, *digest) && !is_renamed(sibling)
+            }) {
+                for (sibling_name, sibling) in sandbox_names_of(delivery, &name, &path) {
+                    sandbox_files.add_path(input_files, &sibling_name, sibling)?;
                 }
-                handled_tasks.push(saved.source);
+                handled_tasks.push(delivery.source);
             } else if !sandbox_files
                 .explicit_names()
                 .iter()
@@ -92,7 +91,7 @@ impl Ensemble {
                     "{} is not sent: it comes from an unsuccessful task of run {}, whose other \
                      files have changed since. Add --input to send it anyway",
                     printable(name.as_str()),
-                    saved.source.run
+                    delivery.source.run
                 ));
             }
         }
@@ -108,15 +107,18 @@ fn is_intact(input_files: &mut InputFiles, path: &Path, digest: u64) -> bool {
 }
 
 /// Returns the sandbox name and local path of each saved file, skipping directories. The names
-/// follow from one known pair: if `path` is `/run/a/x` and its `name` is `a/x`, then `/run/y` gets
-/// the name `y`.
+/// follow from one known pair: if `known_path` is `/run/a/x` and `known_name` is `a/x`, then
+/// `/run/y` gets the name `y`.
 fn sandbox_names_of<'a>(
-    saved: &'a Delivery,
-    name: &RelPath,
-    path: &Path,
+    delivery: &'a Delivery,
+    known_name: &RelPath,
+    known_path: &Path,
 ) -> Vec<(RelPath, &'a Path)> {
-    let output_root = path.ancestors().nth(name.parts().count()).unwrap_or(path);
-    let files = saved
+    let output_root = known_path
+        .ancestors()
+        .nth(known_name.parts().count())
+        .unwrap_or(known_path);
+    let files = delivery
         .sibling_files
         .iter()
         .filter(|(_, digest)| *digest != 0);

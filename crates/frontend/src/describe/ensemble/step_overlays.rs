@@ -69,19 +69,19 @@ impl StepGraph {
         while let Some(range) = to_visit.pop() {
             for task in seen.absent_in(range).into_iter().flat_map(tasks_of) {
                 if let Some(recorded_task) = records.find(client, task)? {
-                    let step = StepTask::new(recorded_task, current_dir);
-                    to_visit.extend(&step.predecessors);
+                    let step_task = StepTask::new(recorded_task, current_dir);
+                    to_visit.extend(&step_task.predecessors);
                     graph
                         .summary
                         .commands
                         .insert(recorded_task.run.start.command);
-                    graph.summary.count = graph.summary.count.max(step.step + 1);
-                    graph.has_pending_outputs |= !step.pending_outputs.is_empty();
-                    graph.has_pending_directory |= step
+                    graph.summary.count = graph.summary.count.max(step_task.step + 1);
+                    graph.has_pending_outputs |= !step_task.pending_outputs.is_empty();
+                    graph.has_pending_directory |= step_task
                         .pending_outputs
                         .iter()
                         .any(|name| name == WHOLE_DIRECTORY);
-                    graph.tasks.insert(task, step);
+                    graph.tasks.insert(task, step_task);
                 }
             }
             seen.insert_range(range);

@@ -43,7 +43,7 @@ impl TaskIdentities {
         let parse = |(name, value): (String, String)| (name, ensemble.parse_placeholders(&value));
         let has_outputs = !ensemble.outputs.is_empty() && ensemble.in_place().is_none();
         let is_generated = spec.map.as_ref().is_some_and(|map| map.has_generated_dir);
-        let renamed = spec
+        let renamed_output_paths = spec
             .map
             .iter()
             .flat_map(|map| &map.renamed_outputs)
@@ -53,7 +53,7 @@ impl TaskIdentities {
             .result_paths
             .iter()
             .skip(usize::from(!has_outputs || is_generated))
-            .chain(renamed);
+            .chain(renamed_output_paths);
         TaskIdentities {
             variables: variables.into_iter().map(parse).collect(),
             result_paths: result_paths
@@ -90,10 +90,12 @@ impl TaskIdentities {
             && self.result_paths.is_empty());
         // `row` holds the task's arguments as the user gave them. In `sandbox_row`, file paths are
         // replaced by their names in the sandbox: `../data/a.txt` becomes `a.txt`.
-        let renamed_row =
+        let row_and_files =
             has_files.then(|| name_arguments(&row, ensemble.file_finder.entries()).ok());
-        let renamed_row = renamed_row.flatten();
-        let sandbox_row = renamed_row.as_ref().map_or(&row, |(row, _)| row);
+        let row_and_files = row_and_files.flatten();
+        let sandbox_row = row_and_files
+            .as_ref()
+            .map_or(&row, |(sandbox_row, _)| sandbox_row);
         let variables = self
             .variables
             .iter()

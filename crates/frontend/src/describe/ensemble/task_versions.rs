@@ -36,12 +36,12 @@ pub struct Fingerprinter {
     pub directories: Directories,
     start: RunStart,
     /// Finds the files that an in-place command names.
-    files: CommandFiles,
+    file_finder: CommandFiles,
     /// Cache of fingerprints by path.
     cache: HashMap<String, u64>,
 }
 
-/// Maps each input's name to its path and to whether it is uploaded.
+/// Maps each input's name to `(path, is_uploaded)`.
 pub(crate) type Sources = BTreeMap<String, (String, bool)>;
 
 impl Fingerprinter {
@@ -50,7 +50,7 @@ impl Fingerprinter {
         Fingerprinter {
             directories: Directories::new(),
             start: start.clone(),
-            files: CommandFiles::new(LocalEntries::of_current_dir(), Syntax::CommandLine),
+            file_finder: CommandFiles::new(LocalEntries::of_current_dir(), Syntax::CommandLine),
             cache: HashMap::new(),
         }
     }
@@ -98,11 +98,11 @@ impl Fingerprinter {
         let uncached_paths = Vec::from_iter(BTreeSet::from_iter(
             paths.filter(|path| !self.cache.contains_key(*path)),
         ));
-        let hashed = parallel_files::map(&uncached_paths, |path| {
+        let hash_results = parallel_files::map(&uncached_paths, |path| {
             fingerprint::hash_small(&self.start.locate(path))
         });
-        for (path, hashed) in uncached_paths.into_iter().zip(hashed) {
-            if let Some((stamp, digest)) = hashed {
+        for (path, result) in uncached_paths.into_iter().zip(hash_results) {
+            if let Some((stamp, digest)) = result {
                 self.cache.insert(path.clone(), truncate_digest(digest));
                 digests.insert(local_path(path), (stamp, digest));
             }
@@ -181,7 +181,7 @@ impl Fingerprinter {
     /// Returns the paths of the shared inputs, and of the inputs of the first `CHECKED_ROWS_MAX`
     /// tasks. Does not open the files.
     pub(crate) fn input_paths(&self, ensemble: &Ensemble) -> BTreeSet<String> {
-        let tasks = (0..ensemble.task_count().min(super::CHECKED_ROWS_MAX)).map(Some);
+        let task_positions = (0..ensemble.task_count().min(super::CHECKED_ROWS_MAX)).map(Some);
         let paths_of = |position: &Option<u64>| {
             Vec::from_iter(
                 self.sources(ensemble, *position)
@@ -189,10 +189,10 @@ impl Fingerprinter {
                     .map(|(path, _)| path),
             )
         };
-        let tasks = Vec::from_iter(tasks.chain([None]));
-        tasks
+        let positions = Vec::from_iter(task_positions.chain([None]));
+        positions
             .chunks(BATCH_MAX)
-            .flat_map(|tasks| parallel_files::map_rows(tasks, paths_of))
+            .flat_map(|batch| parallel_files::map_rows(batch, paths_of))
             .flatten()
             .collect()
     }
@@ -215,14 +215,14 @@ impl Fingerprinter {
             (None, None) => as_uploaded(ensemble.shared_plan()).collect(),
             (None, Some(row)) => as_uploaded(ensemble.row_plan(row)).collect(),
             (Some(_), None) => self
-                .files
+                .file_finder
                 .shared_files(pattern, &declarations)
                 .into_iter()
                 .map(|file| as_in_place(file.path))
                 .collect(),
             (Some(_), Some(row)) => {
                 let named_paths = self
-                    .files
+                    .file_finder
                     .files_of_row(pattern, row, row, &declarations)
                     .into_iter()
                     .map(|file| file.path);
@@ -246,7 +246,7 @@ impl Fingerprinter {
     /// directory. Such a directory is not treated as an input.
     fn encloses_work_dirs(&self, word: &str) -> bool {
         let path = local_path(word);
-        let run_dirs = [
+        let work_dirs = [
             local_path(&self.start.directory),
             env::temp_dir(),
             "/tmp".into(),
@@ -255,7 +255,7 @@ impl Fingerprinter {
         path.is_dir()
             && path
                 .canonicalize()
-                .is_ok_and(|path| run_dirs.iter().any(|inner| inner.starts_with(&path)))
+                .is_ok_and(|path| work_dirs.iter().any(|inner| inner.starts_with(&path)))
     }
 
     fn fingerprint(&mut self, input: &InputState, excluded: &ExcludedPaths) -> u64 {

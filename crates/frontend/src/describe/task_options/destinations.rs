@@ -55,7 +55,7 @@ pub(crate) fn parse_destinations(
                 .split('/')
                 .filter(|part| !matches!(*part, "" | ".")),
         );
-        let destination = DataPlace::parse(&parts.join("/")).ok_or_else(|| invalid(SYNTAX_HINT))?;
+        let place = DataPlace::parse(&parts.join("/")).ok_or_else(|| invalid(SYNTAX_HINT))?;
         let is_downloaded = |output: &&OutputFile| {
             output.location == OutputLocation::Master
                 && matches!(output.when, ReturnWhen::Always | ReturnWhen::Success)
@@ -70,15 +70,12 @@ pub(crate) fn parse_destinations(
                 other.name
             )));
         }
-        if destinations.iter().any(|other| other.place == destination) {
+        if destinations.iter().any(|other| other.place == place) {
             return Err(invalid(
                 "another output of the task has the same destination",
             ));
         }
-        destinations.push(SiteDestination {
-            name,
-            place: destination,
-        });
+        destinations.push(SiteDestination { name, place });
     }
     Ok(destinations)
 }

@@ -48,8 +48,9 @@ pub(super) fn column_kind(rows: &[Record], column: usize) -> ValueKind {
 
 /// Parses a number with a decimal point or a decimal comma.
 fn parse_number(text: &str) -> Option<f64> {
-    let is_plain = |character: char| character.is_ascii_digit() || "+-.,eE".contains(character);
-    let is_plain = text.chars().all(is_plain) && !text.ends_with(',');
+    let is_number_character =
+        |character: char| character.is_ascii_digit() || "+-.,eE".contains(character);
+    let is_plain = text.chars().all(is_number_character) && !text.ends_with(',');
     is_plain.then(|| text.replacen(',', ".", 1).parse().ok())?
 }
 
@@ -92,20 +93,22 @@ pub(super) fn convert_decimal_commas(
     const REMEDY: &str = "--decimal-comma converts such numbers, and --verbatim keeps them";
     let separator = layout.separator.text().to_owned();
     let is_requested = cells == Cells::DecimalComma;
-    let comma_is_decimal = is_requested || separator == ";";
-    if !comma_is_decimal && !["\t", "|"].contains(&separator.as_str()) {
+    // Whether a comma in a number is certain to be a decimal mark.
+    let is_certain = is_requested || separator == ";";
+    if !is_certain && !["\t", "|"].contains(&separator.as_str()) {
         return Ok(None);
     }
     let mut ambiguity = None;
     for column in 0..layout.width {
         let values = || layout.rows.iter().map(|row| (row.line, row.text(column)));
-        let is_decimal = |text: &str| text.contains(',') && with_decimal_point(text).is_some();
-        let first_decimal = values().find(|(_, text)| is_decimal(text));
+        let has_decimal_comma =
+            |text: &str| text.contains(',') && with_decimal_point(text).is_some();
+        let first_decimal = values().find(|(_, text)| has_decimal_comma(text));
         // Leave a column alone if it contains a list such as `1,2,3`, because then `1,2` is a list
         // too.
         let is_list = |text: &str| {
             text.contains(',')
-                && !is_decimal(text)
+                && !has_decimal_comma(text)
                 && text.split(',').all(|part| parse_number(part).is_some())
         };
         if !is_requested && (first_decimal.is_none() || values().any(|(_, text)| is_list(text))) {
@@ -114,15 +117,13 @@ pub(super) fn convert_decimal_commas(
         let may_have_thousands = |(_, text): &(u64, &str)| {
             let (integer_part, _) = text.split_once(',').unwrap_or((text, ""));
             has_thousands_separators(integer_part, &THOUSANDS_MARKS)
-                || !comma_is_decimal && has_thousands_separators(text, &[','])
+                || !is_certain && has_thousands_separators(text, &[','])
         };
         if let Some((line, text)) = values().find(may_have_thousands).filter(|_| !is_requested) {
             let cause = format!("a comma or point in {text:?} may separate thousands");
             return Err(TableAmbiguity::new(line, cause, REMEDY));
         }
-        if let Some((line, text)) =
-            first_decimal.filter(|_| !comma_is_decimal && ambiguity.is_none())
-        {
+        if let Some((line, text)) = first_decimal.filter(|_| !is_certain && ambiguity.is_none()) {
             let cause = format!("{text:?} is taken as {}", text.replace(',', "."));
             ambiguity = Some(TableAmbiguity::new(line, cause, REMEDY));
         }

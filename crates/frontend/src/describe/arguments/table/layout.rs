@@ -40,18 +40,14 @@ pub(super) fn find(
     options: &TableOptions,
     purpose: Purpose<'_>,
 ) -> Option<(Layout, Vec<TableAmbiguity>)> {
-    let (text, declared_separator) = strip_sep_line_or_fences(text);
+    let (text, sep_line_separator) = strip_sep_line_or_fences(text);
     let read = |separator| Layout::read(&text, separator, options.header, purpose);
-    let user_separator =
-        options
-            .separator
-            .clone()
-            .map(|user_separator| match user_separator.text() {
-                " " | " +" | r"\s+" => Separator::Blanks,
-                _ => Separator::Pattern(user_separator),
-            });
+    let option_separator = options.separator.clone().map(|colsep| match colsep.text() {
+        " " | " +" | r"\s+" => Separator::Blanks,
+        _ => Separator::Pattern(colsep),
+    });
     let mut ambiguities = Vec::new();
-    let mut layout = match user_separator.or(declared_separator) {
+    let mut layout = match option_separator.or(sep_line_separator) {
         Some(separator) => read(separator)?,
         None => {
             let separators = ['\t', ';', ',', '|'].into_iter();
@@ -307,8 +303,8 @@ fn has_any_name(row: &Record, used_names: &[&str]) -> bool {
 /// Otherwise a row is a title only if it is a comment and its width differs from the last row's.
 fn count_titles(rows: &[Record]) -> usize {
     let width = rows.last().map_or(0, |row| row.fields.len());
-    let is_comment = |row: &&Record| row.is_comment() && row.fields.len() != width;
-    let comment_count = rows.iter().take_while(is_comment).count();
+    let is_title_comment = |row: &&Record| row.is_comment() && row.fields.len() != width;
+    let comment_count = rows.iter().take_while(is_title_comment).count();
     let is_sparse = |row: &&Record| {
         row.is_comment() || row.filled_count() <= width / 2 && !row.text(0).is_empty()
     };
@@ -333,8 +329,8 @@ fn drop_empty_trailing_columns(rows: &mut [Record]) -> Option<usize> {
     Some(width.min(first_width))
 }
 
-/// Strips a leading `sep=;` line or the fences of a code block. Also returns the separator that
-/// `sep=` names.
+/// Strips a leading `sep=;` line or the fences of a code block. Returns the remaining text, and the
+/// separator from the `sep=` line.
 fn strip_sep_line_or_fences(text: &str) -> (String, Option<Separator>) {
     let (first, rest) = text.split_at(text.find(['\n', '\r']).unwrap_or(text.len()));
     let mark = first.trim_matches([' ', '"']).to_ascii_lowercase();
