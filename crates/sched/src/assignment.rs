@@ -31,11 +31,10 @@ pub struct Assignment {
 }
 
 impl ChildRegistry {
-    /// Returns `child`'s identity if the journal does not list the child as a lessee yet. A lessee
-    /// is a child that may hold leases. `is_recorded` looks a peer up in the journal.
+    /// Returns `child`'s identity if the caller must journal it before sending the child a task.
     ///
-    /// The caller must journal the lessee before sending the task, so that after a restart the
-    /// parent waits for that child to report which tasks it holds.
+    /// The journal lists the children that may hold leases (the lessees), so that a restarted
+    /// parent can wait for them to report their tasks. `is_recorded` looks a peer up in that list.
     pub fn unrecorded_lessee(
         &self,
         child: ChildId,

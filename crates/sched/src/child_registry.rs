@@ -127,11 +127,11 @@ impl ChildRegistry {
             }
         };
         sched.pause(child);
-        let entry = self.children.remove(&child);
+        let old_entry = self.children.remove(&child);
         if let Some(KnownChild {
             link: LinkState::Disconnected { until, .. },
             ..
-        }) = &entry
+        }) = &old_entry
         {
             self.disconnected.remove(&(*until, child));
         }
@@ -155,7 +155,7 @@ impl ChildRegistry {
                 is_stalled: false,
                 // Keep these tasks across the reconnect, like leases. The inventory shows whether
                 // the child still holds them.
-                slotless_tasks: entry.map(|entry| entry.slotless_tasks).unwrap_or_default(),
+                slotless_tasks: old_entry.map(|old| old.slotless_tasks).unwrap_or_default(),
             },
         );
         self.by_link.insert(link, child);
@@ -173,7 +173,7 @@ impl ChildRegistry {
     }
 
     /// Removes a lost link. If the link led to a child, starts the child's grace period and returns
-    /// the child. `wasted_time` returns how much run time is wasted if a given task has to start over.
+    /// the child. `wasted_time` gives the run time that restarting a task would waste.
     pub fn disconnect(
         &mut self,
         now: Time,
@@ -188,12 +188,12 @@ impl ChildRegistry {
         // A site keeps working without its link, and giving up a task wastes the time that it has
         // run. So a task that has run for longer gets a longer grace period. See `SiteGrace`.
         if entry.peer.role == Role::Foreman {
-            let end = |wasted_time| now + self.site_grace.of(&entry.peer.site, wasted_time);
-            until = end(Span::ZERO);
+            let grace_end = |at_stake| now + self.site_grace.of(&entry.peer.site, at_stake);
+            until = grace_end(Span::ZERO);
             let running = sched.running_at(child).into_iter();
             extended_ends.extend(
                 running
-                    .map(|key| (key, end(wasted_time(key))))
+                    .map(|key| (key, grace_end(wasted_time(key))))
                     .filter(|(_, end)| *end > until),
             );
         }
@@ -330,8 +330,8 @@ impl ChildRegistry {
 
     /// Records that a child's inventory has arrived, so the child may be given work.
     ///
-    /// If `is_complete` is set, returns the lost tasks: the tasks that were given to the child but are
-    /// missing from its inventory.
+    /// Returns the lost tasks, which the child was given but has not listed. No task counts as lost
+    /// until the inventory `is_complete`.
     pub fn finish_inventory(
         &mut self,
         child: ChildId,
@@ -417,7 +417,9 @@ impl ChildRegistry {
     }
 
     /// Expires the tasks of `child` whose grace period has ended, while keeping its other tasks.
-    /// The caller ends the expired leases. Returns `None` if no task has any time left.
+    /// The caller ends the expired leases.
+    ///
+    /// Returns `None` if there is no task to keep, in which case the caller removes the child.
     fn expire_some_tasks(
         &mut self,
         now: Time,

@@ -63,12 +63,12 @@ pub fn send_inventory<E, C>(
     let mut batches = cut(held, |_| 0);
     // Send a frame even if the inventory is empty, because the parent assigns no tasks until it has
     // received an inventory.
-    let last = batches.pop().unwrap_or_default();
+    let last_batch = batches.pop().unwrap_or_default();
     let batches = batches.into_iter().map(|held| (held, false));
-    for (held, last) in batches.chain([(last, true)]) {
+    for (held, is_last) in batches.chain([(last_batch, true)]) {
         let frame = Frame::from(Inventory {
             held,
-            last,
+            last: is_last,
             settled: is_complete,
             ..Default::default()
         });

@@ -144,11 +144,11 @@ impl JobEnds {
     /// the time limit that it had reported.
     fn queue_reports(&mut self, departed: &DepartedWorker, cause_from_pool: Option<JobEndCause>) {
         let cause = cause_from_pool.unwrap_or(JobEndCause::TimeLimit);
-        let pool = pool_of_worker(&departed.name);
+        let pool_name = pool_of_worker(&departed.name);
         let pool = self
             .growable_pools
             .iter()
-            .find(|growable| Some(&*growable.name) == pool);
+            .find(|growable| Some(&*growable.name) == pool_name);
         // Whether the pool's next job may request more of the resource that ran out.
         let may_grow = pool.is_some_and(|pool| match cause {
             JobEndCause::TimeLimit => pool.time,

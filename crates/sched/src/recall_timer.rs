@@ -27,7 +27,7 @@ pub struct RecallTimer {
     /// The tasks from the latest recall that have not been returned yet.
     last_recall: BTreeSet<Placement>,
     /// The tasks from the recall before that, whose replies may still be in flight.
-    previous_recall: BTreeSet<Placement>,
+    second_last_recall: BTreeSet<Placement>,
     /// Tasks that were recalled outside the periodic search. This happens when a larger task needs
     /// the worker, when inputs arrive too slowly, or when the parent is a foreman and its own
     /// parent recalls the task.
@@ -92,7 +92,7 @@ impl RecallTimer {
         };
         self.next_repeat = now + self.backoff;
         self.due = Some(self.next_repeat);
-        self.previous_recall =
+        self.second_last_recall =
             std::mem::replace(&mut self.last_recall, to_recall.iter().copied().collect());
         to_recall
     }
@@ -109,7 +109,7 @@ impl RecallTimer {
         let returned = Placement { key, child };
         let was_recalled = [
             &mut self.last_recall,
-            &mut self.previous_recall,
+            &mut self.second_last_recall,
             &mut self.other_recalls,
         ]
         .map(|recalled| recalled.remove(&returned))

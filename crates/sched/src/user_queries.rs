@@ -89,7 +89,11 @@ impl UserQueries {
         let recipients = self
             .status
             .open(timeout_start(now, children), link, Vec::new(), foremen);
-        out.extend(recipients.into_iter().map(|link| send_now(link, Status {})));
+        out.extend(
+            recipients
+                .into_iter()
+                .map(|foreman| send_now(foreman, Status {})),
+        );
     }
 
     /// Asks the foremen below about a file, for the user at `link`. `local_answer` is this
@@ -114,7 +118,7 @@ impl UserQueries {
         out.extend(
             recipients
                 .into_iter()
-                .map(|link| send_now(link, Explain { subject })),
+                .map(|foreman| send_now(foreman, Explain { subject })),
         );
     }
 
@@ -136,13 +140,13 @@ impl UserQueries {
         out.extend(
             recipients
                 .into_iter()
-                .map(|link| send_now(link, inspect.clone())),
+                .map(|foreman| send_now(foreman, inspect.clone())),
         );
     }
 
     /// Adds a foreman's reply about its workers.
     pub fn add_workers(&mut self, link: LinkId, reply: InspectReply) {
-        let page = if let Answer::Workers(page) = reply.answer {
+        let row = if let Answer::Workers(page) = reply.answer {
             Some((
                 reply.ask,
                 KnownWorkers {
@@ -153,7 +157,7 @@ impl UserQueries {
         } else {
             None
         };
-        self.workers.add_reply(link, page);
+        self.workers.add_reply(link, row);
     }
 
     /// Adds a foreman's reply about its status.
@@ -204,11 +208,11 @@ impl UserQueries {
             Some(ask) => Ok((child, ask)),
             None => Err(OutputUnavailable::Waiting),
         });
-        let (link, frame) = match forwarded {
+        let (recipient, frame) = match forwarded {
             Ok((child, ask)) => (child, ReadOutput { ask, ..read }.into()),
             Err(unavailable) => output_reply(requester, Err(unavailable)),
         };
-        out.push(send_now(link, frame));
+        out.push(send_now(recipient, frame));
     }
 
     /// Forwards a child's live output to the requester. Ignores replies that match no request.
@@ -246,9 +250,9 @@ impl UserQueries {
             answers.push((link, UserAnswer::Status(summary)));
         }
         for replies in self.files.take_finished(now) {
-            let missing = missing_reply_notes(&replies, children).into_iter();
-            let missing = missing.map(|kind| Explanation::Note(Note { origin: None, kind }).into());
-            let reply = ExplainReply::cut(replies.rows, missing.collect());
+            let kinds = missing_reply_notes(&replies, children).into_iter();
+            let notes = kinds.map(|kind| Explanation::Note(Note { origin: None, kind }).into());
+            let reply = ExplainReply::cut(replies.rows, notes.collect());
             answers.push((replies.requester, UserAnswer::Complete(reply.into())));
         }
         for replies in self.workers.take_finished(now) {
@@ -256,22 +260,23 @@ impl UserQueries {
                 .rows
                 .iter()
                 .flat_map(|(_, workers)| &workers.foremen);
-            let unreachable = tasks_by_foreman.filter(|(link, _)| replies.missing.contains(link));
-            let unreachable = unreachable.flat_map(|(_, tasks)| tasks);
-            let missing = WorkerPage {
+            let silent_foremen =
+                tasks_by_foreman.filter(|(link, _)| replies.missing.contains(link));
+            let unreachable_tasks = silent_foremen.flat_map(|(_, tasks)| tasks);
+            let unreachable_page = WorkerPage {
                 notes: missing_reply_notes(&replies, children)
                     .into_iter()
                     .chain(disconnected_foreman_notes(children))
                     .map(Sentence::from)
                     .collect(),
-                tasks_at_sites: unreachable
+                tasks_at_sites: unreachable_tasks
                     .map(|task| (*task, Phase::Unreachable))
                     .collect(),
                 ..WorkerPage::default()
             };
             let ask = replies.rows.first().map_or(0, |(ask, _)| *ask);
             let pages = replies.rows.into_iter().map(|(_, workers)| workers.page);
-            let page = WorkerPage::merge([missing].into_iter().chain(pages).collect());
+            let page = WorkerPage::merge([unreachable_page].into_iter().chain(pages).collect());
             let answer = Answer::Workers(Box::new(page));
             let reply = InspectReply { ask, answer };
             answers.push((replies.requester, UserAnswer::Complete(reply.into())));

@@ -76,9 +76,9 @@ impl Scheduler {
     }
 
     fn check_leases(&self) {
-        let mut leased: BTreeMap<u32, u32> = BTreeMap::new();
+        let mut total_by_class: BTreeMap<u32, u32> = BTreeMap::new();
         for child in self.children.iter() {
-            let mut child_leases: BTreeMap<u32, u32> = BTreeMap::new();
+            let mut child_by_class: BTreeMap<u32, u32> = BTreeMap::new();
             for task in self.tasks.iter(&child.leases) {
                 let task = self.tasks.get(task);
                 assert_eq!(
@@ -86,15 +86,15 @@ impl Scheduler {
                     Some(child.number),
                     "a leased task refers to the child that lists it"
                 );
-                *child_leases.entry(task.class).or_default() += 1;
-                *leased.entry(task.class).or_default() += 1;
+                *child_by_class.entry(task.class).or_default() += 1;
+                *total_by_class.entry(task.class).or_default() += 1;
             }
             assert_eq!(
-                child_leases.values().sum::<u32>(),
+                child_by_class.values().sum::<u32>(),
                 child.leases.length,
                 "a child's leases are counted"
             );
-            child.check(&self.classes, &child_leases);
+            child.check(&self.classes, &child_by_class);
             assert_eq!(
                 self.quarantined()
                     .any(|quarantine| quarantine.child == child.id),
@@ -104,13 +104,13 @@ impl Scheduler {
         }
         for (number, class) in self.classes.iter() {
             assert_eq!(
-                leased.get(&number).copied().unwrap_or(0),
+                total_by_class.get(&number).copied().unwrap_or(0),
                 class.leased,
                 "a class's leases are counted"
             );
         }
         assert_eq!(
-            leased.values().map(|n| u64::from(*n)).sum::<u64>(),
+            total_by_class.values().map(|n| u64::from(*n)).sum::<u64>(),
             self.counts.leased,
             "the lease total is the sum over all children"
         );

@@ -106,18 +106,18 @@ impl ChildTable {
 
     /// Notes that a child may have more free slots than before.
     pub fn mark_changed(&mut self, number: u32) {
-        let (last_read, change) = (self.last_read, self.last_change + 1);
+        let (last_read, sequence) = (self.last_read, self.last_change + 1);
         let child = self.get_mut(number);
         if child.last_log_entry > last_read {
             return;
         }
-        child.last_log_entry = change;
-        self.last_change = change;
-        self.changes.push_back((change, number));
+        child.last_log_entry = sequence;
+        self.last_change = sequence;
+        self.changes.push_back((sequence, number));
         if self.changes.len() > 2 * self.children.len() + CHANGE_LOG_SLACK {
             let children = &self.children;
             self.changes
-                .retain(|&(change, number)| is_latest(children, change, number));
+                .retain(|&(sequence, number)| is_latest(children, sequence, number));
         }
     }
 
@@ -141,14 +141,15 @@ impl ChildTable {
         // unnecessarily.
         let newest_first = self.changes.iter().rev();
         let unseen_count = newest_first
-            .take_while(|(change, _)| *change > seen)
+            .take_while(|(sequence, _)| *sequence > seen)
             .count();
         let changes = self
             .changes
             .range(self.changes.len() - unseen_count..)
             .copied();
-        let current = changes.filter(|&(change, number)| is_latest(&self.children, change, number));
-        current.map(|(_, number)| ChildRef {
+        let latest =
+            changes.filter(|&(sequence, number)| is_latest(&self.children, sequence, number));
+        latest.map(|(_, number)| ChildRef {
             joined: self.get(number).join_order,
             number,
         })
@@ -218,9 +219,9 @@ impl ChildTable {
             "changes are logged in order"
         );
         for child in self.iter() {
-            let change = (child.last_log_entry, child.number);
+            let log_entry = (child.last_log_entry, child.number);
             assert!(
-                self.changes.binary_search(&change).is_ok(),
+                self.changes.binary_search(&log_entry).is_ok(),
                 "a child's last change is logged"
             );
         }
@@ -228,9 +229,9 @@ impl ChildTable {
 }
 
 /// Returns whether a log entry is its child's latest, and the child is still in the table.
-fn is_latest(children: &[Option<Child>], change: u64, number: u32) -> bool {
+fn is_latest(children: &[Option<Child>], sequence: u64, number: u32) -> bool {
     let child = children[number as usize].as_ref();
-    child.is_some_and(|child| child.last_log_entry == change)
+    child.is_some_and(|child| child.last_log_entry == sequence)
 }
 
 /// Slack in the change log's length before superseded entries are dropped.

@@ -81,7 +81,7 @@ impl Scheduler {
             |size| size.resources.disk_bytes,
             |size| size.time.0,
         ];
-        let smallest = BTreeSet::from_iter(
+        let smallest_ranks = BTreeSet::from_iter(
             dimensions
                 .into_iter()
                 .filter_map(|dimension| step.smallest_by(dimension)),
@@ -89,11 +89,11 @@ impl Scheduler {
         let with_size = |rank: Rank| (self.classes.get(rank.class).spec.size(), rank);
         let others = step
             .fitting(Unbounded, |_| true)
-            .filter(|rank| !smallest.contains(rank));
+            .filter(|rank| !smallest_ranks.contains(rank));
         let mut others = Vec::from_iter(others.take(CLASSES_PER_STEP_MAX).map(with_size));
         others.sort_unstable();
-        let smallest = Vec::from_iter(smallest.into_iter().map(with_size));
-        let mut allowed = None;
+        let smallest = Vec::from_iter(smallest_ranks.into_iter().map(with_size));
+        let mut shared_allowance = None;
         let describe = |group: &[(Size, Rank)]| {
             let first = group.iter().map(|(_, rank)| *rank).min()?;
             let largest = group.iter().map(|(size, _)| *size).reduce(Size::max_each)?;
@@ -103,7 +103,8 @@ impl Scheduler {
                 .map(|(_, rank)| u64::from(self.classes.get(rank.class).queue.length));
             // The classes in a step share their limits. If 10 more tasks may start and the first
             // group reports 7, the other groups together report at most 3.
-            let allowed = allowed.get_or_insert_with(|| u64::from(self.allowed_count(first.class)));
+            let allowed =
+                shared_allowance.get_or_insert_with(|| u64::from(self.allowed_count(first.class)));
             tasks.count = queued.sum::<u64>().min(*allowed);
             *allowed -= tasks.count;
             Some((first, tasks))

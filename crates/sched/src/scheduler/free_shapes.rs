@@ -156,25 +156,25 @@ impl Scheduler {
             self.estimates.stop_measuring(self.now, *task);
         }
         let report = self.children.get_mut(number).report.get_or_insert_default();
-        let waiting = tasks
+        let waiting_classes = tasks
             .iter()
             .map(|task| self.classes.get(self.tasks.get(*task).class));
         report
             .waiting_by_person
             .retain(|_, (owner, _)| *owner != master);
-        for class in waiting.clone() {
+        for class in waiting_classes.clone() {
             let entry = report.waiting_by_person.entry(class.submitter_share);
             let (_, sum) = entry.or_insert((master, ResourceSum::default()));
             sum.add(&class.spec.request, 1);
         }
         // A task that waits although it fits a free shape evidently cannot use that shape.
-        let unfit = waiting
+        let all_unfit = waiting_classes
             .filter(|class| free.holds(&class.spec.request))
             .chain(unfit.iter().map(|class| self.classes.get(class.0)));
         report.unfit_steps.retain(|(owner, _)| *owner != master);
         report
             .unfit_steps
-            .extend(unfit.map(|class| (master, class.step)));
+            .extend(all_unfit.map(|class| (master, class.step)));
         (report.free, report.leased_since_report) = (free, SmallMap::new());
         (report.has_shapes, report.is_new) = (frame.startable.is_some(), true);
         report.waiting.insert(
@@ -192,10 +192,11 @@ impl Scheduler {
         }
     }
 
-    /// Returns the free, unreserved shapes of all workers below this scheduler.
+    /// Returns the free, unreserved shapes of all workers below this scheduler, and the unfit
+    /// classes among `classes`.
     ///
-    /// Also returns which of `classes` fit one of the shapes by size but still cannot start there,
-    /// for example because they need a feature.
+    /// A class is unfit if it is small enough for a free shape but still cannot start, for example
+    /// because it needs a feature.
     pub fn free_shapes(
         &mut self,
         classes: impl Iterator<Item = ClassId>,

@@ -412,7 +412,8 @@ impl Scheduler {
         };
     }
 
-    /// Moves a task if another host may do better, and excludes a host that keeps failing.
+    /// Moves a task if another host may do better, and excludes a host that keeps failing. Returns
+    /// whether the task is moved.
     fn try_move(
         &mut self,
         now: Time,
@@ -463,9 +464,9 @@ impl Scheduler {
         true
     }
 
-    /// Sends a task back to the site where it failed, so that the site can try one more host.
-    /// Returns whether it does so. This uses the last move, which the foreman left for the master
-    /// (see `MoveScope::Site`) but for which the master has found no better host.
+    /// Uses a task's last move to send it back to the site where it failed, to try one more host.
+    /// The foreman left that move for the master (see `MoveScope::Site`), but the master has found
+    /// no better host. Returns whether the task is sent back.
     fn give_last_move_to_site(
         &mut self,
         key: TaskKey,
@@ -668,9 +669,9 @@ impl Scheduler {
     fn withdraw_reports(&mut self, key: TaskKey, class: u32) {
         for pair in self.earlier_hosts(key, class) {
             if !self.record(pair).is_proven
-                && let Some(at) = self.find_report(pair)
+                && let Some(index) = self.find_report(pair)
             {
-                self.host_faults.reports[at].is_shown = false;
+                self.host_faults.reports[index].is_shown = false;
             }
         }
     }
@@ -678,8 +679,8 @@ impl Scheduler {
     /// Ends the exclusion of a child, and removes its failure report.
     fn clear_suspicion(&mut self, pair: ClassAtChild) {
         self.lift_exclusion(pair);
-        if let Some(at) = self.find_report(pair) {
-            self.host_faults.reports.remove(at);
+        if let Some(index) = self.find_report(pair) {
+            self.host_faults.reports.remove(index);
         }
     }
 
@@ -696,8 +697,8 @@ impl Scheduler {
         let Err(failure) = &run.ran.result else {
             return;
         };
-        let earlier = self.find_report(pair);
-        let earlier = earlier.and_then(|at| self.host_faults.reports.remove(at));
+        let old_index = self.find_report(pair);
+        let old_report = old_index.and_then(|index| self.host_faults.reports.remove(index));
         let (class, child) = (self.classes.get(pair.class), self.children.get(pair.child));
         let is_missing = matches!(failure, Failure::NotFound | Failure::NotExecutable);
         let argv = run.template.command.listed(&run.body.argv);
@@ -709,7 +710,7 @@ impl Scheduler {
             owner: class.spec.owner,
             category: class.category,
             at: now,
-            is_shown: earlier.is_some_and(|report| report.is_shown),
+            is_shown: old_report.is_some_and(|report| report.is_shown),
             failure: HostFailure {
                 site: child.site.clone(),
                 host: (child.kind == ChildKind::Worker).then(|| child.host.clone()),
@@ -724,8 +725,8 @@ impl Scheduler {
     }
 
     fn show_report(&mut self, pair: ClassAtChild) {
-        if let Some(at) = self.find_report(pair) {
-            self.host_faults.reports[at].is_shown = true;
+        if let Some(index) = self.find_report(pair) {
+            self.host_faults.reports[index].is_shown = true;
         }
     }
 

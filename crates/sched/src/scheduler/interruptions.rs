@@ -83,11 +83,11 @@ impl Scheduler {
 
     /// Like [`Scheduler::running_at`], but returns indices into the task table.
     pub(super) fn running_leases(&self, child: &Child) -> Vec<u32> {
-        let mut remaining: BTreeMap<u32, u32> = BTreeMap::new();
+        let mut remaining_by_class: BTreeMap<u32, u32> = BTreeMap::new();
         let mut running = Vec::new();
         for task in self.tasks.iter(&child.leases) {
             let class = self.tasks.get(task).class;
-            let remaining = remaining
+            let remaining = remaining_by_class
                 .entry(class)
                 .or_insert_with(|| child.running_count(class));
             running.extend((*remaining > 0).then_some(task));

@@ -135,17 +135,17 @@ impl Scheduler {
     /// Returns the overdue leases that justify starting new workers. `child` is the foreman whose
     /// pools are asking, or `None` for this process's own pools.
     pub(super) fn overdue_for_pools(&self, child: Option<ChildId>) -> Vec<u32> {
-        let child = child.and_then(|child| self.children.find(child));
-        let site = child.map(|child| self.children.get(child).site_number);
+        let number = child.and_then(|child| self.children.find(child));
+        let pool_site = number.map(|number| self.children.get(number).site_number);
         let (mut overdue, mut moved) = (self.fetching_tasks(), MovedDownloads::default());
         overdue.retain(|task| {
             let fetch = &self.estimates.fetches[task];
-            let is_overdue = Some(fetch.site) != site
+            let is_overdue = Some(fetch.site) != pool_site
                 && !fetch.awaited.is_empty()
                 && self.may_recall_fetch(*task)
-                && self.time_saved_by_move(*task, site, &moved) > NEW_WORKER_GAIN_MIN;
+                && self.time_saved_by_move(*task, pool_site, &moved) > NEW_WORKER_GAIN_MIN;
             if is_overdue {
-                self.add_move(fetch, site, &mut moved);
+                self.add_move(fetch, pool_site, &mut moved);
             }
             is_overdue
         });
@@ -290,20 +290,20 @@ impl Scheduler {
     /// inputs. `None` means a site with no measurements.
     fn time_saved_by_move(&self, task: u32, target: Option<u32>, moved: &MovedDownloads) -> Span {
         let (fetch, class) = (&self.estimates.fetches[&task], self.tasks.get(task).class);
-        let (source, unmeasured_site) = (self.estimates.site(fetch.site), Site::default());
+        let (source_site, unmeasured_site) = (self.estimates.site(fetch.site), Site::default());
         // Estimate the remaining download time at the current site. If the download's speed is not
         // being measured (`awaited` is empty), assume that it needs as much time again as it has
         // taken. Otherwise use the link's backlog, minus the downloads that this search has already
         // moved away.
-        let download_here = match sum_bytes(source.missing(&fetch.inputs)) {
+        let download_here = match sum_bytes(source_site.missing(&fetch.inputs)) {
             0 => return Span::ZERO,
             _ if fetch.awaited.is_empty() => self.now.since(fetch.since),
             bytes => {
-                let pending = source.download.pending_bytes;
+                let pending = source_site.download.pending_bytes;
                 let remaining_bytes = pending
                     .saturating_sub(moved.removed_bytes.get(&fetch.site).copied().unwrap_or(0));
                 Span(scale(
-                    source.download.remaining(self.now, bytes).0,
+                    source_site.download.remaining(self.now, bytes).0,
                     remaining_bytes,
                     pending,
                 ))
@@ -318,8 +318,8 @@ impl Scheduler {
                 .filter(|file| files.contains(&file.digest));
             bytes.saturating_sub(sum_bytes(task_files.copied()))
         });
-        let destination = target.map_or(&unmeasured_site, |site| self.estimates.site(site));
-        let download_there = destination.download_time(self.now, &fetch.inputs, extra_bytes);
+        let target_site = target.map_or(&unmeasured_site, |site| self.estimates.site(site));
+        let download_there = target_site.download_time(self.now, &fetch.inputs, extra_bytes);
         // The time to run the task and upload its result, at each site.
         let [rest_here, rest_there] = [fetch.site, target.unwrap_or(fetch.site)]
             .map(|site| self.turnaround(class, site).usual);
@@ -328,16 +328,17 @@ impl Scheduler {
         (download_here + rest_here) - (download_there + download_there + rest_there)
     }
 
-    /// Whether a task may move to `site`, given what is known about the site's link.
+    /// Whether a task may move to the `target` site, given what is known about the site's link.
     ///
     /// If the link's speed is unknown, only one task is sent, in order to measure the link. A task
     /// that has already moved once is never chosen for the measurement.
-    fn may_try_link(&self, task: u32, site: u32, moved: &MovedDownloads) -> bool {
-        let (target, fetch) = (self.estimates.site(site), &self.estimates.fetches[&task]);
-        let bytes = sum_bytes(target.missing(&fetch.inputs));
-        let is_idle = target.download.pending_bytes == 0 && !moved.added.contains_key(&Some(site));
+    fn may_try_link(&self, task: u32, target: u32, moved: &MovedDownloads) -> bool {
+        let (target_site, fetch) = (self.estimates.site(target), &self.estimates.fetches[&task]);
+        let bytes = sum_bytes(target_site.missing(&fetch.inputs));
+        let is_idle =
+            target_site.download.pending_bytes == 0 && !moved.added.contains_key(&Some(target));
         bytes == 0
-            || target.download.is_measured_for(bytes)
+            || target_site.download.is_measured_for(bytes)
             || is_idle && !self.was_returned(self.tasks.get(task).key)
     }
 

@@ -32,10 +32,10 @@ use super::{Placement, PlacementProgress, Scheduler, TaskInputs};
 pub(super) struct Pass {
     /// The classes that found no slot, in scheduling order.
     pub blocked: Vec<u32>,
-    /// When the scheduler last began to hold slots free for a master that is about to send a task
-    /// (see `awaited_master`).
+    /// When the last hold began. A hold briefly keeps slots free for a master that has just
+    /// received a result and is likely to send another task.
     held_from: Option<Time>,
-    /// Until when the last pass holds slots free for that master, if it does.
+    /// The end of the hold, if the last pass has kept a slot free.
     pub held_until: Option<Time>,
 }
 
@@ -49,17 +49,18 @@ struct StepSearch {
     /// Whether tasks were placed since `free_sizes` was collected.
     is_outdated: bool,
     /// For each step, the number of classes that placed nothing although their size fits.
-    misses: BTreeMap<u32, u32>,
+    misses_by_step: BTreeMap<u32, u32>,
 }
 
 impl Scheduler {
     /// Leases ready tasks to children, at most `budget` of them, and appends the placements to `out`.
     ///
-    /// Costs O(log n) per placement under `Algorithm::FirstCome`, O(children that changed) under the others.
+    /// Costs O(log n) per placement under `Algorithm::FirstCome`, and O(children that changed)
+    /// under the other algorithms.
     pub fn place(
         &mut self,
         budget: usize,
-        inputs: &dyn TaskInputs,
+        input_lookup: &dyn TaskInputs,
         out: &mut Vec<Placement>,
     ) -> PlacementProgress {
         let changed_children = self.children.take_eligibility_changes();
@@ -70,7 +71,7 @@ impl Scheduler {
         self.update_supplies();
         self.order
             .update_ladders(|class| self.classes.get(class).spec.size());
-        self.group_new_tasks(inputs);
+        self.group_new_tasks(input_lookup);
         self.classes
             .projects
             .charge_up_to(self.now, &self.total_resources);
@@ -81,16 +82,16 @@ impl Scheduler {
         self.review_slow_sites();
         self.reopen_released();
         let out_len_max = out.len() + budget;
-        let mut progress = self.run_pass(out_len_max, inputs, out);
+        let mut progress = self.run_pass(out_len_max, input_lookup, out);
         for _ in 1..PASSES_MAX {
             if progress == PlacementProgress::BudgetSpent || !self.reopen_released() {
                 break;
             }
-            progress = self.run_pass(out_len_max, inputs, out);
+            progress = self.run_pass(out_len_max, input_lookup, out);
         }
         self.displace_prefetched();
         self.overtake_at_sites();
-        if !self.hand_over(out_len_max, inputs, out) {
+        if !self.hand_over(out_len_max, input_lookup, out) {
             progress = PlacementProgress::BudgetSpent;
         }
         self.classes
@@ -106,14 +107,15 @@ impl Scheduler {
     fn run_pass(
         &mut self,
         out_len_max: usize,
-        inputs: &dyn TaskInputs,
+        input_lookup: &dyn TaskInputs,
         out: &mut Vec<Placement>,
     ) -> PlacementProgress {
         self.pass.blocked.clear();
         self.pass.held_until = None;
         self.project_resources.clear_withheld();
         for supply in [Supply::Scarce, Supply::Ample] {
-            if self.serve_heads(supply, out_len_max, inputs, out) == PlacementProgress::BudgetSpent
+            if self.serve_heads(supply, out_len_max, input_lookup, out)
+                == PlacementProgress::BudgetSpent
             {
                 return PlacementProgress::BudgetSpent;
             }
@@ -137,7 +139,7 @@ impl Scheduler {
         &mut self,
         supply: Supply,
         out_len_max: usize,
-        inputs: &dyn TaskInputs,
+        input_lookup: &dyn TaskInputs,
         out: &mut Vec<Placement>,
     ) -> PlacementProgress {
         let mut heads = Contenders(self.order.open()).heads(supply);
@@ -173,7 +175,7 @@ impl Scheduler {
                 self.pass.held_until = Some(until);
                 false
             } else {
-                self.serve_class(class, class_out_len_max, inputs, out)
+                self.serve_class(class, class_out_len_max, input_lookup, out)
             };
             if let Some(search) = &mut step_search {
                 search.is_outdated |= out.len() > placed_before;
@@ -230,7 +232,7 @@ impl Scheduler {
         // A class is parked if no child could run it, even with all resources free.
         let is_set_aside = self.pass.blocked.contains(&missed.class)
             || self.order.parked().contains(&missed.class);
-        let misses = search.misses.entry(missed.step).or_default();
+        let misses = search.misses_by_step.entry(missed.step).or_default();
         *misses += u32::from(fits && !is_set_aside);
         (*misses < MISSES_PER_STEP_MAX)
             .then(|| self.next_of_step(search, missed, Excluded(missed)))?

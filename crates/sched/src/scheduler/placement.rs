@@ -75,19 +75,19 @@ impl Scheduler {
         &mut self,
         class: u32,
         out_len_max: usize,
-        task_inputs: &dyn TaskInputs,
+        input_lookup: &dyn TaskInputs,
         out: &mut Vec<Placement>,
     ) -> bool {
         self.update_candidates(class);
-        let Some(rank) = self.rank(class) else {
+        let Some(old_rank) = self.rank(class) else {
             return false;
         };
-        let next_rank = self.order.followers(rank).next().copied();
+        let follower_rank = self.order.followers(old_rank).next().copied();
         let mut inputs = Vec::new();
-        let (mut current_rank, mut is_blocked, mut is_limited) = (Some(rank), false, false);
+        let (mut current_rank, mut is_blocked, mut is_limited) = (Some(old_rank), false, false);
         while out.len() < out_len_max
             && current_rank.is_some_and(|current_rank| {
-                next_rank.is_none_or(|next_rank| current_rank < next_rank)
+                follower_rank.is_none_or(|follower_rank| current_rank < follower_rank)
             })
         {
             if let Some(limit) = self.blocking_limit(class) {
@@ -103,30 +103,30 @@ impl Scheduler {
                 break;
             }
             let Some(TaskMatch {
-                task: first,
+                task: matched_task,
                 child,
                 kind,
-            }) = self.match_task(class, task_inputs, &mut inputs)
+            }) = self.match_task(class, input_lookup, &mut inputs)
             else {
                 is_blocked = true;
                 break;
             };
             // The child may get a later task instead, for example a task whose inputs it already
             // has.
-            let better_task = self.better_suited(class, first, child, kind);
+            let better_task = self.better_suited(class, matched_task, child, kind);
             let task = match self
-                .own_reserved_task(first, better_task, child, kind)
+                .own_reserved_task(matched_task, better_task, child, kind)
                 .or(better_task)
             {
                 Some(task) => {
                     inputs.clear();
-                    task_inputs
+                    input_lookup
                         .for_each_input(self.tasks.get(task).key, &mut |file| inputs.push(file));
                     task
                 }
                 None => {
                     self.classes.get_mut(class).head_skip_count = 0;
-                    first
+                    matched_task
                 }
             };
             if self.tasks.get(task).class == class {
@@ -138,7 +138,7 @@ impl Scheduler {
             out.push(self.lease_with_inputs(task, child, kind, &inputs));
             current_rank = self.rank(class);
         }
-        self.update_rank(class, Some(rank));
+        self.update_rank(class, Some(old_rank));
         if is_blocked {
             self.mark_blocked(class);
         }
@@ -196,12 +196,13 @@ impl Scheduler {
     }
 
     /// Finds a queued task and a child for it.
+    ///
     /// Starts at the front of the queue. Skips a task that avoids all the available children, for
     /// example because it was lost there.
     fn match_task(
         &mut self,
         class: u32,
-        task_inputs: &dyn TaskInputs,
+        input_lookup: &dyn TaskInputs,
         inputs: &mut Vec<FileRef>,
     ) -> Option<TaskMatch> {
         let mut task = self.classes.get(class).queue.first;
@@ -212,7 +213,7 @@ impl Scheduler {
             if task == NO_TASK || !has_candidates {
                 return None;
             }
-            if let Some((child, kind)) = self.choose_child(class, task, task_inputs, inputs) {
+            if let Some((child, kind)) = self.choose_child(class, task, input_lookup, inputs) {
                 return Some(TaskMatch { task, child, kind });
             }
             task = self.tasks.next(task);
@@ -220,12 +221,13 @@ impl Scheduler {
         None
     }
 
-    /// Chooses a child for a task: one with a free slot if there is any, otherwise one that may prefetch it.
+    /// Chooses a child for a task: one with a free slot if there is any, otherwise one that may
+    /// prefetch it. Fills `inputs` with the task's input files if the choice depends on them.
     fn choose_child(
         &mut self,
         class: u32,
         task: u32,
-        task_inputs: &dyn TaskInputs,
+        input_lookup: &dyn TaskInputs,
         inputs: &mut Vec<FileRef>,
     ) -> Option<(u32, SlotKind)> {
         let avoid = self.child_to_avoid(class, task);
@@ -236,7 +238,7 @@ impl Scheduler {
             || self.custom_policy.is_some()
             || self.tracks_transfers()
         {
-            task_inputs.for_each_input(key, &mut |file| inputs.push(file));
+            input_lookup.for_each_input(key, &mut |file| inputs.push(file));
             self.set_assumed_inputs(class, inputs);
         }
         if !self.recalled.is_empty()

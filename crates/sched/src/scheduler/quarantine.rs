@@ -87,7 +87,7 @@ struct FailureStreak {
     category: u32,
     length: u64,
     /// The category's counts when the streak began.
-    before: EndCounts,
+    counts_at_start: EndCounts,
 }
 
 /// How many attempts in a task category have succeeded and failed, across all children.
@@ -114,14 +114,14 @@ impl Health {
             self.streak = FailureStreak {
                 category,
                 length: 0,
-                before: counts,
+                counts_at_start: counts,
             };
         }
         self.streak.length += 1;
         // Count the failures on other children since the streak began, by subtracting the streak
         // itself. `counts` does not include the current failure yet, hence the `- 1`.
-        let failed = counts.failed - self.streak.before.failed - (self.streak.length - 1);
-        let succeeded = counts.succeeded - self.streak.before.succeeded;
+        let failed = counts.failed - self.streak.counts_at_start.failed - (self.streak.length - 1);
+        let succeeded = counts.succeeded - self.streak.counts_at_start.succeeded;
         let length = self.streak.length;
         (succeeded > 0 && is_unlikely(length, failed, succeeded)).then_some(length)
     }
@@ -175,7 +175,7 @@ impl Scheduler {
         };
         let category = self.classes.get(self.tasks.get(task).class).category;
         let counts = &mut self.categories.get_mut(category).ends;
-        let earlier_counts = *counts;
+        let old_counts = *counts;
         let child = self.children.get_mut(number);
         let quarantine_cause = match quality {
             AttemptQuality::Succeeded => {
@@ -189,7 +189,7 @@ impl Scheduler {
             // workers and stops offering the faulty ones.
             AttemptQuality::Failed | AttemptQuality::HostFault(_) => {
                 counts.failed += 1;
-                let length = child.health.add_failure(category, earlier_counts);
+                let length = child.health.add_failure(category, old_counts);
                 length.map(QuarantineCause::Failures)
             }
         };

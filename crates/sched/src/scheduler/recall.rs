@@ -61,7 +61,7 @@ impl Scheduler {
             // will not come back. In that case, restore `targets` afterwards, so that the slots
             // remain available for the next child's tasks.
             let saved_targets = (!is_worker && child.report.is_none()).then(|| targets.clone());
-            for task in self.candidates_for_recall(holder) {
+            for task in self.possibly_unstarted_leases(holder) {
                 let (key, class) = (self.tasks.get(task).key, self.tasks.get(task).class);
                 if to_recall.len() >= limit || unplaceable.contains(&class) {
                     continue;
@@ -155,9 +155,10 @@ impl Scheduler {
         }
     }
 
-    /// Removes a task that `child` has returned after a recall. Returns the child that the task
-    /// should now avoid: `child` if it is a foreman, whose site must be busy or slow, and otherwise
-    /// `None`.
+    /// Removes a task that `child` has given back after a recall.
+    ///
+    /// Returns `child` if the task should now avoid it. Only a foreman is avoided, because its site
+    /// must be busy or slow.
     pub fn take_back(&mut self, key: TaskKey, child: ChildId) -> Option<ChildId> {
         self.remove(key);
         self.recalled
@@ -200,7 +201,7 @@ impl Scheduler {
             return Vec::new();
         };
         let child = self.children.get(holder).id;
-        let tasks = self.candidates_for_recall(holder).into_iter();
+        let tasks = self.possibly_unstarted_leases(holder).into_iter();
         let same_class =
             (tasks.map(|task| self.tasks.get(task))).filter(|task| task.class == class);
         let to_recall = Vec::from_iter(same_class.map(|task| Placement {
@@ -233,14 +234,16 @@ impl Scheduler {
             .take_while(|_| self.may_have_unstarted())
         {
             if child.report.is_some() {
-                self.candidates_for_recall(child.number)
+                self.possibly_unstarted_leases(child.number)
                     .into_iter()
                     .for_each(&mut add);
                 continue;
             }
-            let mut remaining: BTreeMap<u32, u32> = child.prefetched_by_class().collect();
-            for task in self.candidates_for_recall(child.number) {
-                if let Some(remaining @ 1..) = remaining.get_mut(&self.tasks.get(task).class) {
+            let mut remaining_by_class: BTreeMap<u32, u32> = child.prefetched_by_class().collect();
+            for task in self.possibly_unstarted_leases(child.number) {
+                if let Some(remaining @ 1..) =
+                    remaining_by_class.get_mut(&self.tasks.get(task).class)
+                {
                     *remaining -= 1;
                     add(task);
                 }
@@ -267,7 +270,7 @@ impl Scheduler {
     fn reported_backlog(&self, child: u32) -> WaitingByClass {
         let mut waiting = WaitingByClass::new();
         if self.children.get(child).report.is_some() {
-            for task in self.candidates_for_recall(child) {
+            for task in self.possibly_unstarted_leases(child) {
                 let (count, last_position) = waiting.entry(self.tasks.get(task).class).or_default();
                 (*count, *last_position) =
                     (*count + 1, self.tasks.position(task).max(*last_position));
@@ -299,7 +302,7 @@ impl Scheduler {
     }
 
     /// Returns the leases of a child that may not have begun, the most likely first.
-    fn candidates_for_recall(&self, number: u32) -> Vec<u32> {
+    fn possibly_unstarted_leases(&self, number: u32) -> Vec<u32> {
         let child = self.children.get(number);
         if let Some(report) = &child.report {
             let keys = report.waiting.values().flatten();

@@ -111,20 +111,20 @@ impl Reservations {
         self.released.pop()
     }
 
-    /// Reserves the worker of `opening` if the class needs that worker, and returns whether the
-    /// worker is needed. The class needs `tasks_ahead` workers, and chooses the workers with the
-    /// earliest openings.
+    /// Reserves the worker of `opening` if the class needs it. A class needs the `tasks_ahead`
+    /// workers with the earliest openings. Returns whether this worker is among them.
     fn reserve_if_needed(&mut self, class: u32, opening: Opening, tasks_ahead: u32) -> bool {
         let was_reserved = self.class_at(opening.worker) == Some(class);
         if was_reserved {
             self.insert(class, opening);
         }
-        let earlier = self
+        let earlier_openings = self
             .by_class
             .get(&class)
             .into_iter()
             .flat_map(|openings| openings.range(..opening));
-        let is_needed = self.count(class) < tasks_ahead || earlier.count() < tasks_ahead as usize;
+        let is_needed =
+            self.count(class) < tasks_ahead || earlier_openings.count() < tasks_ahead as usize;
         if is_needed && !was_reserved {
             if self.count(class) >= tasks_ahead {
                 self.release_latest(class);
@@ -152,6 +152,7 @@ impl Reservations {
         true
     }
 
+    /// Releases the class's worker that has the latest opening.
     fn release_latest(&mut self, class: u32) {
         if let Some(latest) = self.by_class.get(&class).and_then(BTreeSet::last) {
             self.release(latest.worker);
@@ -325,7 +326,7 @@ impl Scheduler {
     pub(super) fn hand_over(
         &mut self,
         out_len_max: usize,
-        task_inputs: &dyn TaskInputs,
+        input_lookup: &dyn TaskInputs,
         out: &mut Vec<Placement>,
     ) -> bool {
         if self.reservations.planned_hand_overs.is_empty() {
@@ -347,7 +348,7 @@ impl Scheduler {
                 && !self.is_too_slow(class, child)
             {
                 let mut inputs = Vec::new();
-                task_inputs
+                input_lookup
                     .for_each_input(self.tasks.get(first).key, &mut |file| inputs.push(file));
                 self.dequeue(first);
                 out.push(self.lease_with_inputs(first, child, SlotKind::Prefetched, &inputs));
@@ -362,13 +363,13 @@ impl Scheduler {
     /// Other classes that already wait at the site are assumed to need one worker each, if they
     /// hold similar tasks of the same submitter and have at least the same priority.
     fn has_worker_to_reserve(&self, class: u32, foreman: u32) -> bool {
-        let (site, entry) = (self.children.get(foreman), self.classes.get(class));
+        let (site, own) = (self.children.get(foreman), self.classes.get(class));
         let is_ahead = |number: u32| {
             let other = self.classes.get(number);
             number != class
                 && (other.submitter_share, other.supply, other.category)
-                    == (entry.submitter_share, entry.supply, entry.category)
-                && other.spec.policy.priority >= entry.spec.policy.priority
+                    == (own.submitter_share, own.supply, own.category)
+                && other.spec.policy.priority >= own.spec.policy.priority
         };
         let ahead = site
             .prefetched_by_class()
@@ -396,8 +397,8 @@ impl Scheduler {
         // Update the overdue forecasts first, so that a worker whose task overruns can lose its
         // reservation to a better worker.
         while let Some(worker) = self.reservations.overdue(self.now, class) {
-            let (later, _) = self.forecast(class, worker);
-            self.reservations.insert(class, later);
+            let (new_opening, _) = self.forecast(class, worker);
+            self.reservations.insert(class, new_opening);
         }
         self.reservations
             .reserve_if_needed(class, opening, tasks_ahead)
@@ -407,31 +408,31 @@ impl Scheduler {
     /// counting once there are enough to justify one more reservation.
     fn count_tasks_ahead(&self, class: u32, rival: u32, position: u64) -> u32 {
         let count_max = self.reservations.count(class) + 1;
-        let (entry, rival) = (self.classes.get(class), self.classes.get(rival));
-        let (request, total) = (&entry.spec.request, &self.total_resources);
+        let (own, rival) = (self.classes.get(class), self.classes.get(rival));
+        let (request, total) = (&own.spec.request, &self.total_resources);
         let all_if = |is_ahead: bool| if is_ahead { count_max } else { 0 };
         // Follow the scheduling order: scarce workers, project share, priority, submitter share,
         // and finally queue position.
-        let tasks_ahead = if entry.supply != rival.supply {
-            all_if(entry.supply < rival.supply)
-        } else if entry.project_share != rival.project_share {
+        let tasks_ahead = if own.supply != rival.supply {
+            all_if(own.supply < rival.supply)
+        } else if own.project_share != rival.project_share {
             self.classes.projects.tasks_before(
-                entry.project_share,
+                own.project_share,
                 rival.project_share,
                 request,
                 total,
             )
-        } else if entry.spec.policy.priority != rival.spec.policy.priority {
-            all_if(entry.spec.policy.priority > rival.spec.policy.priority)
-        } else if entry.submitter_share != rival.submitter_share {
+        } else if own.spec.policy.priority != rival.spec.policy.priority {
+            all_if(own.spec.policy.priority > rival.spec.policy.priority)
+        } else if own.submitter_share != rival.submitter_share {
             self.classes.submitters.tasks_before(
-                entry.submitter_share,
+                own.submitter_share,
                 rival.submitter_share,
                 request,
                 total,
             )
         } else {
-            entry.queue.count_before(&self.tasks, position, count_max)
+            own.queue.count_before(&self.tasks, position, count_max)
         };
         tasks_ahead.min(self.startable_count(class))
     }

@@ -202,19 +202,21 @@ impl Scheduler {
     /// noisy estimate would keep moving tasks and their inputs between reserves.
     pub fn reserve_run_time(&self, class: ClassId, child: ChildId) -> Option<Span> {
         let category = self.classes.get(class.0).category;
-        let everywhere = &self.categories.get(category).run_times;
-        let here = self
+        let times_everywhere = &self.categories.get(category).run_times;
+        let times_here = self
             .children
             .get(self.children.find(child)?)
             .run_times
             .get(category);
-        let means = here
+        let means = times_here
             .and_then(|times| times.mean(SPEED_SAMPLES_MIN))
-            .zip(everywhere.mean(1));
+            .zip(times_everywhere.mean(1));
         let percent = means.map_or(100, |(here, everywhere)| {
             here.0.saturating_mul(100) / everywhere.0
         });
-        Some(Span(everywhere.recent()?.0.saturating_mul(percent) / 100))
+        Some(Span(
+            times_everywhere.recent()?.0.saturating_mul(percent) / 100,
+        ))
     }
 
     /// Returns a task from `child`'s own reserve, if that task should be leased next.

@@ -173,8 +173,7 @@ impl<K: Ord + Clone> Shares<K> {
         };
     }
 
-    /// Returns a sort key: the holder's cores plus `added_milli`, divided by its weight. The second
-    /// value breaks ties in favour of the holder whose last task ended earlier.
+    /// Returns the sort key `((the holder's cores + added_milli) / weight, end of its last task)`.
     pub fn weighted_cores(&self, key: &K, added_milli: u64) -> (u64, Time) {
         let share = self.by_key.get(key).map(|number| self.get(*number));
         let (used, ended) = share.map_or((0, Time(0)), |share| {
@@ -389,9 +388,10 @@ impl<K: Ord + Clone> Shares<K> {
 }
 
 impl Scheduler {
-    /// Returns, by submitter name, the resources used at sites other than the foreman `child`.
-    /// Lists only submitters with tasks at that foreman, and is empty unless at least two
-    /// submitters have tasks there.
+    /// For each submitter with tasks at the foreman `child`, returns the submitter's name and the
+    /// resources that they use at other sites.
+    ///
+    /// The list is empty if fewer than two submitters have tasks at that foreman.
     pub fn usage_elsewhere(&self, master: MasterId, child: ChildId) -> Vec<(String, Resources)> {
         let people = &self.classes.submitters;
         let child = self
@@ -415,10 +415,10 @@ impl Scheduler {
                     .subtract_sum(&here);
             }
         }
-        let is_contended = usage.len() > 1;
+        let has_several_people = usage.len() > 1;
         let listed = usage
             .into_iter()
-            .filter(|(_, used)| is_contended && used.cores_milli > 0);
+            .filter(|(_, used)| has_several_people && used.cores_milli > 0);
         listed
             .take(SHARING_PEOPLE_MAX)
             .map(|(name, used)| (name.clone(), used.to_resources()))

@@ -109,23 +109,26 @@ impl Scheduler {
             self.children.get(child).id,
             self.children.get(child).site_number,
         );
-        let (task, measured) = (self.typical_task(class), self.estimates.site(site));
+        let (typical_task, site_estimate) = (self.typical_task(class), self.estimates.site(site));
         // A site can only be slow because of its CPUs or its file transfers.
         if !self.has_slow_cpus(class, site)
-            && task.output_bytes == 0
+            && typical_task.output_bytes == 0
             && self.download_time(class, site) == Span::ZERO
         {
             return false;
         }
         // While a site's first large result is still uploading, its link speed is unknown. Hold the
         // site until the upload ends, because a task cannot be moved once it has started.
-        let is_link_unmeasured = task.output_bytes >= LARGE_RESULT_BYTES_MIN
-            && measured.upload.pending_bytes > 0
-            && !measured.upload.is_measured_for(task.output_bytes);
+        let is_link_unmeasured = typical_task.output_bytes >= LARGE_RESULT_BYTES_MIN
+            && site_estimate.upload.pending_bytes > 0
+            && !site_estimate
+                .upload
+                .is_measured_for(typical_task.output_bytes);
         let turnaround = self.turnaround_with_inputs(class, site);
         // "Slower" means more than 50 % longer, plus a margin for noise.
         let is_slower_than = |other: Span| turnaround.usual > other + Span(other.0 / 2) + MARGIN;
-        if !is_link_unmeasured && !is_slower_than(task.run_time) || self.ignores_speed(class, child)
+        if !is_link_unmeasured && !is_slower_than(typical_task.run_time)
+            || self.ignores_speed(class, child)
         {
             return false;
         }
@@ -152,7 +155,8 @@ impl Scheduler {
             || is_slower_than(others.fastest) && worst_case > others.finish_in + stalled_for;
         if is_held {
             slow.held.insert(id, held_since);
-            let review_at = self.now + Span(task.run_time.0 / 8).clamp(MARGIN, REVIEW_INTERVAL_MAX);
+            let review_at =
+                self.now + Span(typical_task.run_time.0 / 8).clamp(MARGIN, REVIEW_INTERVAL_MAX);
             slow.review_at = Some(slow.review_at.unwrap_or(review_at).min(review_at));
             self.estimates.cpus_of(site).record_skip(
                 self.now,
@@ -192,9 +196,9 @@ impl Scheduler {
         }
         let category = self.categories.get(self.classes.get(class).category);
         let (mut queued, mut free, mut tasks_per_year) = (category.estimate.queued, 0, 0_u64);
-        let (mut fastest, mut active_at) = (None, Time(0));
+        let (mut best_turnaround, mut active_at) = (None, Time(0));
         for (site, slots) in self.slots_by_site(class, own_site) {
-            let (work, estimate) = (
+            let (work, turnaround) = (
                 self.work_at(class, site),
                 self.turnaround_with_inputs(class, site),
             );
@@ -207,9 +211,9 @@ impl Scheduler {
                 free += slots.free;
                 let interval = self.result_interval(class, site, usable);
                 tasks_per_year = tasks_per_year.saturating_add(YEAR.0 / interval.0.max(1));
-                fastest = fastest
+                best_turnaround = best_turnaround
                     .into_iter()
-                    .chain([(estimate.usual, estimate.long)])
+                    .chain([(turnaround.usual, turnaround.long)])
                     .min();
                 active_at = active_at.max(work.active_at);
             }
@@ -217,8 +221,8 @@ impl Scheduler {
         // Divide the tasks without a free slot by the sites' combined throughput. The throughput is
         // per year, so that integer division stays precise.
         let wait = Span(scale(queued.saturating_sub(free), YEAR.0, tasks_per_year)).min(YEAR);
-        let others = fastest.map(|(fastest, long)| OtherSites {
-            fastest,
+        let others = best_turnaround.map(|(usual, long)| OtherSites {
+            fastest: usual,
             finish_in: wait + long,
             active_at,
         });

@@ -52,16 +52,17 @@ impl Scheduler {
                 continue;
             }
             let out = &mut stragglers.aborted;
-            let before = out.len();
+            let old_len = out.len();
             while let Some(straggler) = self.next_straggler(class)
                 && straggler.due <= now
             {
-                let aborted = out.len() - before;
+                let aborted_count = out.len() - old_len;
                 // Each aborted task needs a free child of its own. For example, a third abort
                 // requires three free children.
-                if self.count_other_free_children(straggler.task, aborted + 1) > aborted {
+                if self.count_other_free_children(straggler.task, aborted_count + 1) > aborted_count
+                {
                     out.extend(self.abort(now, straggler.task));
-                } else if aborted == 0 {
+                } else if aborted_count == 0 {
                     self.extend_limit(class, &straggler);
                 } else {
                     // Wait until the aborted tasks are placed, which shows whether a slot is left
@@ -100,13 +101,13 @@ impl Scheduler {
     pub(super) fn count_other_free_children(&mut self, task: u32, limit: usize) -> usize {
         let entry = self.tasks.get(task);
         let class = entry.class;
-        let current_child = entry.state.child();
+        let holder = entry.state.child();
         // `collect_candidates` identifies the child to skip by its `offer_period_id` value.
-        let current_child = current_child.map(|child| self.children.get(child).offer_period_id);
+        let avoid = holder.map(|child| self.children.get(child).offer_period_id);
         self.update_candidates(class);
         // Collect extra candidates, because foremen that report a full site are removed below.
         let wanted = limit + self.foreman_count as usize;
-        self.collect_candidates(class, SlotKind::Running, current_child, wanted);
+        self.collect_candidates(class, SlotKind::Running, avoid, wanted);
         let mut free = std::mem::take(&mut self.candidates);
         free.retain(|child| !self.is_full_site(class, child.number));
         free.truncate(limit);

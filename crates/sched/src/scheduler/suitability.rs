@@ -17,7 +17,7 @@ use super::{ChildKind, Scheduler, TaskInputs};
 impl Scheduler {
     /// Adds newly queued `CachedFiles` tasks to their file groups. A file group contains the tasks
     /// that have the same largest input.
-    pub(super) fn group_new_tasks(&mut self, task_inputs: &dyn TaskInputs) {
+    pub(super) fn group_new_tasks(&mut self, input_lookup: &dyn TaskInputs) {
         let mut inputs = Vec::new();
         for task in self.file_groups.take_uninspected() {
             let entry = self.tasks.get(task);
@@ -29,7 +29,7 @@ impl Scheduler {
                 continue;
             }
             inputs.clear();
-            task_inputs.for_each_input(entry.key, &mut |file| inputs.push(file));
+            input_lookup.for_each_input(entry.key, &mut |file| inputs.push(file));
             let priority = std::cmp::Reverse(class.spec.policy.priority);
             self.file_groups
                 .add(task, position, class.submitter_share, priority, &inputs);
@@ -69,14 +69,17 @@ impl Scheduler {
         Some(better)
     }
 
-    /// Returns a task whose largest input the child has. Otherwise picks from the file group with
-    /// the most waiting tasks per leased task. Returns `None` if the child is a worker that already
-    /// has the head task's largest input.
+    /// Chooses a task for `child` by its largest input. The first rule that applies decides:
+    ///
+    /// 1. If the child is a worker that has the largest input of `head`, returns `None`.
+    /// 2. Returns a task whose largest input the child has.
+    /// 3. Returns a task from the file group with the most waiting tasks per leased task.
     fn task_with_files(&mut self, head: u32, child: u32) -> Option<u32> {
         let head_group = self.file_groups.key_of(head)?;
         let groups = &self.file_groups;
-        let group = |file: u64| groups.get(&GroupKey { file, ..head_group });
-        let has_waiting_task = |file: u64| group(file).is_some_and(|group| group.first().is_some());
+        let group_of = |file: u64| groups.get(&GroupKey { file, ..head_group });
+        let has_waiting_task =
+            |file: u64| group_of(file).is_some_and(|group| group.first().is_some());
         let child = self.children.get_mut(child);
         let file = match child.kind {
             ChildKind::Worker => {
@@ -86,7 +89,7 @@ impl Scheduler {
                 }
                 let child_files = child.files.latest(FILES_COMPARED_MAX);
                 let child_files = child_files.filter(|file| has_waiting_task(*file));
-                child_files.max_by_key(|file| group(*file).map(|group| group.bytes))
+                child_files.max_by_key(|file| group_of(*file).map(|group| group.bytes))
             }
             // Prefer the input of a task that just ended at the site, because the worker that is
             // now free has that file.
@@ -95,7 +98,7 @@ impl Scheduler {
                 ended.find(|file| has_waiting_task(*file))
             }
         };
-        let found = file.and_then(group);
+        let found = file.and_then(group_of);
         found.or_else(|| groups.least_served(head_group))?.first()
     }
 
@@ -137,16 +140,16 @@ impl Scheduler {
             return false;
         };
         let entry = self.children.get(child);
-        let child = ChildRef {
+        let child_ref = ChildRef {
             joined: entry.join_order,
             number: child,
         };
         // A task avoids a child only until the child withdraws and renews its offer of resources,
         // which changes `offer_period_id`.
         avoid != Some(entry.offer_period_id)
-            && self.could_run_task(task, child.number)
+            && self.could_run_task(task, child)
             && self.blocking_limit(class).is_none()
-            && self.has_slot(class, child, kind)
+            && self.has_slot(class, child_ref, kind)
     }
 }
 
