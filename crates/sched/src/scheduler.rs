@@ -422,7 +422,7 @@ impl Scheduler {
             if self.estimates.site_count > 1 || self.foreman_count > 1 {
                 let estimate = &mut self.categories.get_mut(category).estimate;
                 self.estimates
-                    .add_run(self.now, holder.site_number, estimate, run_time);
+                    .add_run(self.now, key, holder.site_number, estimate, run_time);
             }
             holder.end_probe(class_number, task, self.now, Some(run_time));
             holder

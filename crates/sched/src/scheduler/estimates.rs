@@ -19,6 +19,7 @@
 mod cpu_speed;
 mod link_rate;
 mod log_mean;
+mod neighbours;
 
 use std::collections::BTreeMap;
 
@@ -30,6 +31,7 @@ use self::cpu_speed::CpuSpeed;
 use self::link_rate::LinkRate;
 pub(super) use self::link_rate::scale;
 use self::log_mean::{DOUBLING, LogMean, log_of, percent_of};
+use self::neighbours::{FinishedRun, RecentRuns};
 use super::child::{AssumedFiles, Child, file_prefix};
 use super::{ClassId, Scheduler};
 use crate::SmallMap;
@@ -98,6 +100,7 @@ pub(super) struct CategoryEstimate {
     /// The number of ready tasks.
     pub queued: u64,
     pub by_site: SmallMap<u32, SiteWork>,
+    recent_runs: RecentRuns,
 }
 
 /// The measurements for one category at one site.
@@ -288,18 +291,27 @@ impl Estimates {
     pub fn add_run(
         &mut self,
         now: Time,
+        task: TaskKey,
         site: u32,
         category: &mut CategoryEstimate,
         run_time: Span,
     ) {
         let mut slowdown = 0;
         if run_time >= COMPARED_RUN_MIN {
-            let is_compared = self.compare_speed(now, site, category, run_time);
+            let is_compared = self.compare_speed(now, task, site, category, run_time);
             let work = category.by_site.or_insert_with(site, SiteWork::default);
             work.run_times.add(log_of(run_time.0));
             work.measured_at = now;
             work.compared_runs = work.compared_runs.saturating_add(is_compared.into());
             slowdown = self.site(site).cpus.slowdown(work.compared_runs);
+            let run = FinishedRun {
+                task,
+                site,
+                ended_at: now,
+                log_run_time: log_of(run_time.0) - slowdown,
+            };
+            let leased_count = category.by_site.values().map(|work| work.leased).sum();
+            category.recent_runs.add(run, leased_count);
             // Use the variance from the site with the most samples.
             category.typical.variance = category
                 .by_site
@@ -320,30 +332,42 @@ impl Estimates {
         self.fallback_task = *typical;
     }
 
-    /// Compares `run_time` with recent run times of the same category at the fastest other site.
+    /// Compares the `run_time` of `task` with recent run times of the same category at other sites.
     /// Old run times are ignored, because earlier tasks may have been shorter. Returns whether a
     /// comparison was possible.
     fn compare_speed(
         &mut self,
         now: Time,
+        task: TaskKey,
         site: u32,
         category: &CategoryEstimate,
         run_time: Span,
     ) -> bool {
         let typical = category.typical.run_time;
-        let others = category.by_site.iter().filter(|(other, work)| {
-            *other != site
-                && work.run_times.count >= SAMPLES_MIN
-                && now.since(work.measured_at) <= run_time.max(typical + typical)
-        });
-        let others = others
+        let recent_since = Time(now.0.saturating_sub(run_time.max(typical + typical).0));
+        let other_sites = || category.by_site.iter().filter(|(other, _)| *other != site);
+        let fastest_site = other_sites()
+            .filter(|(_, work)| {
+                work.run_times.count >= SAMPLES_MIN && work.measured_at >= recent_since
+            })
             .take(SITES_COMPARED_MAX)
-            .map(|(other, work)| (self.site(other).cpus.run_time_ratio.mean, work.run_times));
-        let Some((other_site_ratio, reference)) = others.min_by_key(|(mean, _)| *mean) else {
+            .min_by_key(|(other, _)| self.site(*other).cpus.run_time_ratio.mean);
+        let Some((_, fastest_site)) = fastest_site else {
             return false;
         };
-        self.cpus_of(site)
-            .add(run_time, reference, other_site_ratio);
+        // The task may be long because the queue is sorted by run time. Its neighbours in the queue
+        // are then long too, so expect the task to take at least as long as they did.
+        let neighbours = category.recent_runs.neighbours(task, site, recent_since);
+        let mut reference = fastest_site.run_times;
+        let sides = neighbours.earlier.into_iter().chain(neighbours.later);
+        reference.mean = sides.fold(reference.mean, i64::max);
+        // While the later tasks still run elsewhere, they may turn out to be as long as this task.
+        let awaits_later_tasks =
+            neighbours.later.is_none() && other_sites().any(|(_, work)| work.leased > 0);
+        if awaits_later_tasks && log_of(run_time.0) > reference.mean {
+            return false;
+        }
+        self.cpus_of(site).add(run_time, reference);
         true
     }
 }

@@ -32,9 +32,9 @@ pub(in crate::scheduler) struct CpuSpeed {
 }
 
 impl CpuSpeed {
-    /// Returns the site's slowdown if there are enough samples to apply it to a category (a kind of
-    /// task), and 0 otherwise.
-    /// `compared_runs` says how many of the category's runs here were compared with another site.
+    /// Returns the slowdown to expect for one kind of task, of which `compared_runs` runs at this
+    /// site were compared with other sites. Returns 0 until there is enough evidence: either two
+    /// runs of that kind, or `GENERAL_SAMPLES_MIN` runs of any kind.
     pub(super) fn slowdown(&self, compared_runs: u8) -> i64 {
         if compared_runs > 1 || self.run_time_ratio.count >= GENERAL_SAMPLES_MIN {
             self.slowdown
@@ -43,14 +43,11 @@ impl CpuSpeed {
         }
     }
 
-    /// Compares a run time at this site with the `reference` run times at another site.
-    /// `other_mean` is the mean of that site's own `run_time_ratio`.
-    pub(super) fn add(&mut self, run_time: Span, reference: LogMean, other_mean: i64) {
+    /// Compares a run time at this site with the `reference` run times at other sites.
+    pub(super) fn add(&mut self, run_time: Span, reference: LogMean) {
         self.run_time_ratio.add(log_of(run_time.0) - reference.mean);
         let ratio = self.run_time_ratio;
-        // If tasks are getting longer, each new run exceeds the earlier runs elsewhere, so every
-        // site seems slow. Subtracting the other site's apparent slowdown cancels this effect.
-        let slowdown = ratio.mean - other_mean.max(0);
+        let slowdown = ratio.mean;
         let standard_error = (ratio.variance.max(reference.variance).max(0)
             / ratio.count.min(reference.count))
         .isqrt();
@@ -67,20 +64,19 @@ impl CpuSpeed {
     /// wait), the measurements are reset so that the site is tried again. The reset waits for a new
     /// batch of tasks, because a slow task does most harm at the end of a batch.
     pub fn record_skip(&mut self, now: Time, until: Time, turnaround: Span, queued: u64) {
-        let (skipped_time, counted_until) = (self.skipped_for, self.skipped_until);
-        self.skipped_for = skipped_time + until.since(now.max(counted_until));
-        self.skipped_until = until.max(counted_until);
         let turnarounds_to_skip =
             (self.run_time_ratio.count as u64 / 2).clamp(1, SKIPPED_TURNAROUNDS_MAX);
         // Assume a new batch if the queue has doubled, or if the last skip ended more than a
         // turnaround ago.
-        let is_new_batch = queued
-            >= 2 * std::mem::replace(&mut self.queued_at_last_skip, queued).max(1)
-            || now > counted_until + turnaround;
-        if is_new_batch && self.slowdown > 0 && skipped_time.0 / turnarounds_to_skip > turnaround.0
-        {
+        let is_new_batch =
+            queued >= 2 * self.queued_at_last_skip.max(1) || now > self.skipped_until + turnaround;
+        let has_expired = self.skipped_for.0 / turnarounds_to_skip > turnaround.0;
+        if is_new_batch && has_expired && self.slowdown > 0 {
             self.reset_measurements();
         }
+        self.skipped_for = self.skipped_for + until.since(now.max(self.skipped_until));
+        self.skipped_until = until.max(self.skipped_until);
+        self.queued_at_last_skip = queued;
     }
 
     /// Resets the measurements if the site has a new kind of worker.
@@ -99,8 +95,8 @@ impl CpuSpeed {
 
 /// The number of runs after which a slowdown also applies to categories that the site has not run.
 const GENERAL_SAMPLES_MIN: i64 = 4;
-/// The maximum time for which a site is skipped, in turnarounds. Trying the site again may waste
-/// one turnaround for every four that were skipped.
+/// The maximum time for which a site is skipped, in turnarounds. Trying a slow site again wastes
+/// one turnaround, so this value limits the waste to a fifth of the time.
 const SKIPPED_TURNAROUNDS_MAX: u64 = 4;
 
 #[cfg(test)]
@@ -113,7 +109,7 @@ mod tests {
         speed.note_workers(&[(Resources::cores(2), 1)]);
         for _ in 0..2 {
             reference.add(log_of(Span::secs(1).0));
-            speed.add(Span::secs(8), reference, 0);
+            speed.add(Span::secs(8), reference);
         }
         speed
     }

@@ -54,6 +54,67 @@ fn site_that_ran_long_tasks_is_not_mistaken_for_slow() {
     assert_eq!(makespan_minutes(&report, "c1"), 12);
 }
 
+/// The master leases consecutive tasks to one site. If the tasks are sorted by run time, each site
+/// therefore measures other run times, although the sites are equally fast.
+#[test]
+fn s1_sorted_tasks_take_as_long_at_equal_sites_as_at_one_site() {
+    const WORKERS: u64 = 8;
+    const SLOTS: u64 = 8 * WORKERS;
+    let rising = |count: u64| (1..=count).map(move |task| 1_200 * task / count);
+    // Run times in seconds. The sweep has three parameter values, with 1, 5 and 25 minutes.
+    let sweep = [60, 300, 1_500].map(|seconds| [seconds; SLOTS as usize * 2 / 3]);
+    let workloads: [(&str, Vec<u64>); 5] = [
+        ("rising", rising(3 * SLOTS).collect()),
+        ("falling", rising(3 * SLOTS).rev().collect()),
+        (
+            "rising, then constant",
+            rising(SLOTS).chain([1_200; 2 * SLOTS as usize]).collect(),
+        ),
+        (
+            "falling from a heavy tail",
+            (0..3 * SLOTS).map(|task| 24_000 / (task + 20)).collect(),
+        ),
+        ("a parameter sweep", sweep.concat()),
+    ];
+    let mut too_slow = Vec::new();
+    for (name, run_times) in workloads {
+        let rows = String::from_iter(run_times.iter().map(|seconds| format!("{seconds},")));
+        let submit = format!("at = '1min',list = ''',run_time,{rows}'''");
+        let minutes_at = |site_count: u64| {
+            let workers = format!("at_once = {}", WORKERS / site_count);
+            let sites = (0..site_count).map(|n| site_toml(&format!("s{n}"), "1Gbit/s", &workers));
+            makespan_minutes(
+                &simulate_submits(&String::from_iter(sites), &[&submit]),
+                "c0",
+            )
+        };
+        let reference = minutes_at(1);
+        for site_count in [2, 4, 8] {
+            let minutes = minutes_at(site_count);
+            if minutes * 100 > reference * 105 {
+                too_slow.push(format!(
+                    "{name}: {minutes} min at {site_count} sites, {reference} min at one"
+                ));
+            }
+        }
+    }
+    assert!(too_slow.is_empty(), "{too_slow:#?}");
+}
+
+#[test]
+fn slow_site_is_detected_although_tasks_are_sorted() {
+    let sites = site_toml("near", "1Gbit/s", "at_once = 2")
+        + &site_toml("far", "1Gbit/s", "at_once = 1,speed.mean = 0.1");
+    let rising = Vec::from_iter((0..256).map(|task| format!("{},", 300 + 2 * task)));
+    let falling = Vec::from_iter(rising.iter().rev().cloned());
+    for rows in [rising.concat(), falling.concat()] {
+        let sorted = format!("list = ''',run_time,{rows}'''");
+        let report = simulate_submits(&sites, &[&sorted, "tasks = 64,run = '10min',at = '10h'"]);
+        // The near site alone needs 40 minutes for `c1`. One task at the far site would take 100.
+        assert!(makespan_minutes(&report, "c1") < 50);
+    }
+}
+
 #[test]
 fn s4_an_empty_pool_starts_workers_for_tasks_behind_a_slow_link() {
     let sites = site_toml("near", "1Gbit/s", "max_workers = 4,queue = '1min'")
