@@ -11,7 +11,7 @@ use crate::wire::RetryTasks;
 /// Retries tasks like [`RetryTasks`], but changes the options of some tasks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RetryChanged {
-    /// The tasks to retry. A retry runs under a new task number. The second value is that number if
+    /// Pairs of `(task to retry, task number of its retry)`. The retry's number is `None` unless
     /// the client has already submitted the retry itself.
     pub tasks: Vec<(TaskId, Option<TaskId>)>,
     /// The subset of `tasks` to which the changes apply.
