@@ -74,7 +74,7 @@ impl CpuSpeed {
         if is_new_batch && has_expired && self.slowdown > 0 {
             self.reset_measurements();
         }
-        self.skipped_for = self.skipped_for + until.since(now.max(self.skipped_until));
+        self.skipped_for += until.since(now.max(self.skipped_until));
         self.skipped_until = until.max(self.skipped_until);
         self.queued_at_last_skip = queued;
     }
