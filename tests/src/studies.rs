@@ -246,6 +246,32 @@ fn a_step_warns_of_an_old_output_until_its_failed_task_succeeds_again() {
 }
 
 #[test]
+fn a_resume_warns_if_it_appends_to_the_output_of_an_earlier_attempt() {
+    for (options, script, warns) in [
+        ("", "echo line >> {}.out", true),
+        ("--in-place", "echo line >>{}.out", true),
+        ("", "echo line > {}.out", false),
+        ("", "rm -f {}.out; echo line >> {}.out", false),
+    ] {
+        let fixture = Fixture::new();
+        let command = format!("{options} --output {{}}.out '{script}; grep good in' ::: a");
+        fixture.write("in", "bad");
+        fixture.run(format!("run {command}"), SOON).ended_with(1);
+        fixture.write("in", "good");
+
+        let [rerun, repeat] = [(); 2].map(|()| {
+            fixture
+                .run(format!("run --resume-changed {command}"), SOON)
+                .ended_with(0)
+        });
+
+        assert_eq!(fixture.read("a.out") != "line\n", warns, "{command}");
+        assert_eq!(rerun.stderr.contains("appends"), warns, "{rerun:?}");
+        assert!(!repeat.stderr.contains("warning"), "{repeat:?}");
+    }
+}
+
+#[test]
 fn submit_reports_failed_predecessors_and_suggests_projects() {
     let fixture = Fixture::new();
     let _daemons = start_project(&fixture);

@@ -40,6 +40,8 @@ pub struct ResumeNotes {
     pub edited: BTreeSet<String>,
     /// Edited outputs that will be overwritten, because their tasks run again.
     pub overwritten: BTreeSet<String>,
+    /// Outputs of earlier attempts to which the repeated tasks append with `>>`.
+    pub appended: BTreeSet<String>,
     /// Files that changed while `--in-place` tasks ran, so that it is unclear whether they are
     /// inputs or outputs.
     pub unclear: BTreeSet<String>,
@@ -119,6 +121,10 @@ impl ResumeNotes {
             (
                 &self.edited,
                 "changed outside Muster after the task had written it, so your version is kept. To recompute the file, delete it and use --resume-changed. If these tasks also read the file, run them without a resume option",
+            ),
+            (
+                &self.appended,
+                "still has the lines of an earlier attempt, because the command appends to it with >>; for a clean result, delete the file and use --resume-changed",
             ),
             (
                 &self.unclear,

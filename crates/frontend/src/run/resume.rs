@@ -496,7 +496,7 @@ impl Decision<'_> {
         let is_outdated = matches!(state, EarlierTask::OlderInput | EarlierTask::LostOutput);
         if runs_again(state, resume.mode) || was_due_to_rerun && is_outdated {
             self.comparison.findings.overwritten.extend(edited);
-            history.inspect(|history| self.recover(position, history));
+            history.inspect(|history| self.prepare_rerun(position, history));
             return false;
         }
         let notes = &mut self.comparison.findings;
@@ -540,7 +540,7 @@ impl Decision<'_> {
         if self.adopt_pending(position).is_none()
             && let Some(identity) = resume.planned_identities.get(&position)
         {
-            self.recover(position, &resume.earlier.tasks[identity]);
+            self.prepare_rerun(position, &resume.earlier.tasks[identity]);
         }
         false
     }
@@ -620,6 +620,13 @@ impl Decision<'_> {
             });
         }
         state
+    }
+
+    /// Notes what the earlier attempts of a task have left behind, before the task runs again.
+    fn prepare_rerun(&mut self, position: u64, history: &TaskHistory) {
+        let appended = self.plan.ensemble.appended_outputs(position);
+        self.comparison.findings.appended.extend(appended);
+        self.recover(position, history);
     }
 
     /// Marks a task as recoverable if a local run may have left its result on this host. Either the

@@ -31,6 +31,33 @@ impl Ensemble {
         paths
     }
 
+    /// Returns the declared outputs to which the task at `position` appends with `>>`, and which
+    /// already have contents. A file is omitted if the command mentions it earlier, as in
+    /// `rm -f out; ./solve >> out`. Tasks with checkpoints are meant to continue their outputs.
+    pub(crate) fn appended_outputs(&self, position: u64) -> Vec<String> {
+        if self.settings.checkpoint || !self.command.iter().any(|word| word.contains(">>")) {
+            return Vec::new();
+        }
+        let line = self
+            .given_command_of(position)
+            .join(" ")
+            .replace(['\'', '"'], "");
+        let is_separator = |letter: char| letter.is_whitespace() || ";&|<>()".contains(letter);
+        let targets = line.match_indices(">>").filter_map(|(offset, operator)| {
+            let (before, after) = (&line[..offset], &line[offset + operator.len()..]);
+            let target = after.trim_start().split(is_separator).next()?;
+            let is_first_mention = before.split(is_separator).all(|word| word != target);
+            is_first_mention.then_some(target)
+        });
+        let has_contents =
+            |path: &&str| local_path(path).metadata().is_ok_and(|file| file.len() > 0);
+        targets
+            .filter(|path| self.is_declared_output(path))
+            .filter(has_contents)
+            .map(str::to_owned)
+            .collect()
+    }
+
     pub(crate) fn has_outputs(&self) -> bool {
         !self.outputs.is_empty()
     }
