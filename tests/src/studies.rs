@@ -272,6 +272,27 @@ fn a_resume_warns_if_it_appends_to_the_output_of_an_earlier_attempt() {
 }
 
 #[test]
+fn wait_says_that_max_fails_has_cancelled_the_tasks() {
+    let fixture = Fixture::new();
+    let _daemons = start_project(&fixture);
+    // Tasks 3 to 20 cannot finish before the master cancels them.
+    let tasks = "--array 1-20 '[ {} -gt 2 ] && sleep 600'";
+    fixture
+        .run(format!("submit --max-fails 1 {tasks}"), SOON)
+        .ended_with(0);
+    let limited = fixture.run("wait", SOON).ended_with(1);
+    fixture.run("submit sleep 600", SOON).ended_with(0);
+    fixture.run("cancel 21", SOON).ended_with(0);
+    let cancelled_by_user = fixture.run("wait 21", SOON);
+
+    assert!(limited.stderr.contains("(--max-fails)"), "{limited:?}");
+    assert!(
+        !cancelled_by_user.stderr.contains("--max-fails"),
+        "{cancelled_by_user:?}"
+    );
+}
+
+#[test]
 fn submit_reports_failed_predecessors_and_suggests_projects() {
     let fixture = Fixture::new();
     let _daemons = start_project(&fixture);

@@ -12,15 +12,16 @@ use std::time::Duration;
 
 use muster_frontend::Client;
 use muster_frontend::local::scratch::{Cleanup, Scratch, command_scratch};
-use muster_frontend::receive::obstacles::{watch_blocked, watch_problems};
+use muster_frontend::receive::obstacles::{find_failure_limits, watch_blocked, watch_problems};
 use muster_frontend::receive::overlaps::report_overlaps;
 use muster_frontend::receive::result_places::ResultPlaces;
 use muster_frontend::records::last_submit::LastWait;
 use muster_frontend::records::submitted_tasks::SubmitHistory;
 use muster_frontend::run::RunPlan;
-use muster_frontend::run::{Run, RunEvent, RunObserver, RunPolicy};
+use muster_frontend::run::{Arrival, Run, RunEvent, RunObserver, RunPolicy};
 use muster_proto::MasterId;
 use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_proto::outcome::Outcome;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
 use crate::args::SubmitArgs;
@@ -225,13 +226,22 @@ impl<'a> Waiter<'a> {
         let mut new_tasks_tick =
             interval_at(Instant::now() + NEW_TASKS_INTERVAL, NEW_TASKS_INTERVAL);
         new_tasks_tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        // `submit --wait --max-fails` knows its own limit, and reports it in the summary.
+        let mut must_explain_cancellation = self.failures_max == u64::MAX;
         run.wait_for(&selection.to_download).await?;
         loop {
             while !run.is_complete() {
-                tokio::select! {
-                    arrival = run.next() => run.handle(arrival?, &mut observer).await?,
+                let arrival = tokio::select! {
+                    arrival = run.next() => arrival?,
                     _ = new_tasks_tick.tick() => break,
+                };
+                if must_explain_cancellation && has_cancelled_task(&arrival) {
+                    must_explain_cancellation = false;
+                    for message in find_failure_limits(self.client, &selection.to_download).await {
+                        print_note(&message);
+                    }
                 }
+                run.handle(arrival, &mut observer).await?;
             }
             run.wait_for(&selection.later_tasks(self.client, &mut last_known).await?)
                 .await?;
@@ -301,6 +311,10 @@ async fn wait_for_tasks(
     }
     .write(selection.master);
     Ok(exit)
+}
+
+fn has_cancelled_task(arrival: &Arrival) -> bool {
+    matches!(arrival, Arrival::Ended(ended) if ended.outcomes.iter().any(Outcome::is_cancelled))
 }
 
 /// Returns the worse exit code. Failed is worse than cancelled, which is worse than success.

@@ -9,7 +9,8 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use muster_proto::TaskId;
-use muster_proto::reason::{Note, Sentence};
+use muster_proto::reason::{Note, NoteKind, Sentence};
+use muster_proto::task_set::TaskSet;
 use muster_proto::text::escape::escape_control;
 use muster_proto::wire::StatusReply;
 use tokio::time::sleep;
@@ -54,6 +55,23 @@ pub async fn watch_blocked(
             }
         }
     }
+}
+
+/// Returns a message for each run among `tasks` that the master has cancelled because of
+/// `--max-fails`. Call this before the cancelled tasks are acknowledged, because the master then
+/// forgets the reason.
+pub async fn find_failure_limits(client: &Client, tasks: &TaskSet) -> Vec<String> {
+    let Ok(status) = client.status().await else {
+        return Vec::new();
+    };
+    let is_about_tasks = |sentence: &&Sentence<Note>| match sentence {
+        Sentence::Typed(note) => {
+            matches!(note.kind, NoteKind::TooManyFailures { task, .. } if tasks.contains(task))
+        }
+        Sentence::Text(_) => false,
+    };
+    let notes = status.notes.iter().filter(is_about_tasks);
+    notes.map(Sentence::with_remedy).collect()
 }
 
 /// Polls the master's status and prints each problem once. An obstacle, which keeps tasks from
