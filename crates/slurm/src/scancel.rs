@@ -123,8 +123,8 @@ pub async fn scancel(mut args: Args) -> Result<u8> {
 }
 
 impl Args {
-    /// Returns the signal request for a job or step, or `None` if the whole job should be
-    /// cancelled.
+    /// Returns the signal request for a job or step, or `None` to cancel the job instead. The job
+    /// is cancelled if no step is named and the signal is SIGKILL, which is the default.
     fn request(&self, step: Option<&str>) -> Result<Option<ControlRequest>> {
         Ok(Some(match (self.signal.unwrap_or(libc::SIGKILL), step) {
             (libc::SIGKILL, None) => return Ok(None),

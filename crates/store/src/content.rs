@@ -212,7 +212,8 @@ impl ContentStore {
         let owner = rustix::process::geteuid();
         let is_owner = metadata.uid() == owner.as_raw();
         if metadata.is_file() && (!is_owner || metadata.mode() & 0o7777 != usage.mode()) {
-            // Leave the file alone if the seal in its extended attributes is valid.
+            // A valid seal in the extended attributes means that the file deliberately has the mode
+            // of the user's original, so leave the file alone; see `user_attributes`.
             let opened = self.open_source_for(digest, usage);
             let seal = opened.and_then(|source| attribute_seal(&source.file, digest));
             if seal.is_ok_and(|seal| seal == AttributeSeal::Valid) {

@@ -172,7 +172,7 @@ pub struct TaskRow {
     /// The task's number at its master.
     pub task: u64,
     pub category: String,
-    /// `done` or `failed`.
+    /// `done` if the task succeeded, and otherwise `failed`.
     pub outcome: &'static str,
     /// When the task was submitted.
     pub submitted_s: f64,

@@ -359,7 +359,7 @@ impl World {
             }
             Fault::Cut(bits, duration) => {
                 // Each set bit cuts one of the `DIRECTIONS`, which are `(from, to)` pairs of
-                // indices into `ends`. No pair uses index 2.
+                // indices into `ends`. The catalog has index 3 there, so index 2 is only a filler.
                 let ends = [
                     self.host_of(Target::Primary),
                     self.host_of(Target::Standby),

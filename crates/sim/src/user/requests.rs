@@ -106,8 +106,8 @@ impl User {
         // Don't wait for `sbatch` tasks, because a master does not deliver their outcomes.
         if submit.template.batch_job.is_none() {
             self.expected_ranges.push(range);
-            // The first range above the limit (hence `+ 1`) switches to watching all tasks. Later
-            // submits therefore need no new watch.
+            // Above `SEPARATE_RANGES_MAX` ranges, `watch_outcomes` watches all tasks. That request
+            // is needed only once, for the first range above the limit (hence `+ 1`).
             if self.expected_ranges.len() <= SEPARATE_RANGES_MAX + 1 {
                 self.watch_outcomes(out);
             }

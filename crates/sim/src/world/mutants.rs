@@ -69,7 +69,7 @@ pub enum Mutant {
     SaveNoStdout,
     /// Inputs that a task has deleted reappear when it resumes.
     SaveNoDeletions,
-    /// A program that saves a checkpoint and exits on request is reported as done.
+    /// A program that saves a checkpoint and exits on request is reported as successful.
     StoppedIsDone,
     /// A master drops the checkpoints of runs that were stopped.
     DropSnapshots,

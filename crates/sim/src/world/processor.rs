@@ -63,8 +63,9 @@ impl Processor {
         self.busy_until = now;
     }
 
-    /// Returns when the event loop's current turn ends, or `Time(0)` if the CPU is at most 1 ms
-    /// behind. Such short turns are not simulated, because they would not make batches larger.
+    /// Returns when the event loop's current turn ends. The process is not woken before that time.
+    /// A turn with at most 1 ms left would not make batches larger, so the result is then
+    /// `Time(0)`, which delays nothing.
     pub fn turn_end(&self, now: Time) -> Time {
         // `channels` is set only if the world simulates CPU costs.
         let is_behind = self.channels.is_some() && self.busy_until > now + Span::millis(1);

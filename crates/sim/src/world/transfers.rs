@@ -217,7 +217,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     }
 
     /// Returns the latency between a child and its parent, given in either order. Returns `None` if
-    /// this simulation does not model the parent's CPU.
+    /// the parent has no simulated CPU. Callers that open a connection or start a transfer then use
+    /// the configured `latency_us` directly.
     pub(super) fn latency_us(&self, one: ActorId, other: ActorId) -> Option<u64> {
         let (child, parent) = if self.parents(one).contains(&other) {
             (one, other)

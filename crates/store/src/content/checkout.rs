@@ -32,8 +32,8 @@ pub enum CheckoutMode {
     /// A hard link to the store's read-only file, which takes no space. Falls back to a read-only
     /// copy if linking is impossible.
     ///
-    /// A task that runs as the store's owner could give itself write permission and damage the
-    /// store. Untrusted tasks should get copies, or run as another user.
+    /// A task that runs as the same user as the store could give itself write permission and damage
+    /// the store. Untrusted tasks should get copies, or run as another user.
     HardLink,
     /// An independent, writable copy.
     Copy,
@@ -63,8 +63,9 @@ pub struct ExclusiveLink {
 }
 
 impl ExclusiveLink {
-    /// Returns whether the file's metadata proves that its contents were not modified. Returns
-    /// false if the metadata, including the link count, has changed.
+    /// Returns whether the file's metadata proves that its contents were not modified. The metadata
+    /// proves nothing if any of it has changed, even the link count, or if the file was written
+    /// just before it was linked.
     pub fn is_untouched(&self) -> bool {
         let stamp = |metadata: &Metadata| {
             (

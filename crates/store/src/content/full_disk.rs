@@ -22,7 +22,8 @@ use crate::measure_space;
 /// When the disk was last full, shared by all processes that use a store.
 ///
 /// The time is stored as the modification time of an empty marker file, which can be set even on a
-/// full disk. If the cause was an exceeded quota, the access time is set to the same value.
+/// full disk. The access time records the cause: it equals the modification time for an exceeded
+/// quota, and is 1970 otherwise.
 #[derive(Debug)]
 pub(super) struct FullDiskTime {
     marker: File,

@@ -42,7 +42,8 @@ impl ContentStore {
             .collect()
     }
 
-    /// Reads an output into memory, and returns its digest. Returns `None` if it does not fit.
+    /// Reads an output into memory, and returns its digest. Returns `None` if the output is not
+    /// small or exceeds the memory budget. The caller then stores it as a file.
     pub(super) fn keep_output_in_memory(
         &self,
         source: &SourceFile,

@@ -119,7 +119,8 @@ impl ContentStore {
         Ok(self.path(digest))
     }
 
-    /// Returns whether the store may have the object, without accessing the disk.
+    /// Returns whether the store may have the object, without accessing the disk. Only the process
+    /// that owns the store tracks its files, so in any other process the result is always true.
     ///
     /// This check misses a file that another process added without an `expect_separate` call. The
     /// only cost is that the file is transferred again.
@@ -140,9 +141,9 @@ impl ContentStore {
         expected.insert(digest);
     }
 
-    /// Removes an object from the segments, and returns whether that removed its last known copy.
-    /// So the result is false if no segment had the object, or if it also exists as a separate
-    /// file.
+    /// Removes an object from the segments. Returns true if a segment had the object and no
+    /// separate file of it is known. Otherwise a separate file may remain, which only `remove`
+    /// deletes.
     pub fn remove_small(&self, digest: Digest) -> bool {
         self.segments
             .as_ref()

@@ -195,7 +195,7 @@ fn caches(metrics: &RunMetrics) -> Vec<CacheReport> {
     caches
 }
 
-/// Returns the times by which 50 %, 95 % and 99 % of the tasks were done.
+/// Returns the times by which 50 %, 95 % and 99 % of the finished tasks had their outcomes.
 fn done_times(metrics: &RunMetrics) -> DoneTimes {
     let attempts = &metrics.attempts;
     // Clamp to the last outcome, because a quantile is rounded up to the end of its histogram

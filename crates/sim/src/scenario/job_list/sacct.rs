@@ -30,8 +30,9 @@ pub(super) fn is_aligned(text: &str) -> bool {
 
 /// Whether a table has columns that are typical of `sacct`, with any separator.
 pub(super) fn has_columns(names: &csv::StringRecord, header: &Header, columns: &Columns) -> bool {
-    // A name such as `JobID` alone does not count if the run times are in a column other than
-    // Slurm's `Elapsed`. If the table has no run times, both sides are `None`.
+    // An ordinary table may also have a column such as `JobID`. Such a name therefore indicates
+    // `sacct` only if the run times are in Slurm's `Elapsed` column, or if there are no run times
+    // (both sides of the comparison are then `None`).
     let is_run_time_elapsed_or_absent = columns.run_time == header.find(&["Elapsed"]);
     header.find(&["AllocCPUS", "ElapsedRaw"]).is_some()
         || is_run_time_elapsed_or_absent && names.iter().any(|name| SACCT_COLUMNS.contains(&name))
