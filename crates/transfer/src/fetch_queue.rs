@@ -172,7 +172,8 @@ impl FetchQueue {
     }
 
     /// Completes the fetches of files that were stored ahead of the rest of their batch. Returns
-    /// the files to report to the state machine.
+    /// the files to report to the state machine: all of `digests`, or nothing if the link has
+    /// closed.
     pub fn finish_early(&mut self, link: LinkId, digests: Vec<Digest>) -> Vec<Digest> {
         digests.iter().for_each(|digest| self.end_fetch(*digest));
         let Some(queue) = self.queues.get_mut(&link) else {

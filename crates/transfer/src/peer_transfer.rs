@@ -127,8 +127,11 @@ impl SitePeers {
         link
     }
 
-    /// Starts listening if necessary, and returns the port, or 0 if listening has failed. Returns
-    /// `None` while peer transfers are paused.
+    /// Starts listening if necessary, and returns the port to announce to the parent. If listening
+    /// has failed, the port is 0: this worker then still fetches from other workers, but serves
+    /// none.
+    ///
+    /// Returns `None` while peer transfers are paused.
     fn open_listener(&self, parent: IpAddr) -> Option<u16> {
         self.with_state(|state| {
             if self.clock.now() < state.paused_until {

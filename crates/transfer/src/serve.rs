@@ -322,8 +322,9 @@ impl RequestHandler {
         self.receive_ranges(file, offered).await
     }
 
-    /// Replies with the offset at which an upload continues, and receives the rest of the file.
-    /// Replies with 0 if there is nothing to resume.
+    /// Replies with the offset at which an upload continues, and receives the rest of the file. If
+    /// no part of the file has arrived before, replies with 0 and ends the request. The client then
+    /// has to start a new upload.
     async fn resume_upload(
         &self,
         offered: FileRef,

@@ -46,7 +46,8 @@ struct LoopContext {
     is_daemon: bool,
 }
 
-/// Waits for the runtime's blocking jobs when dropped, unless it holds `None`.
+/// Waits for the runtime's blocking jobs when dropped. `shutdown_background` skips the wait by
+/// setting this to `None`.
 #[derive(Debug)]
 struct AwaitedJobs(Option<LoopContext>);
 

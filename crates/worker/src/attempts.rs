@@ -64,7 +64,9 @@ pub(crate) struct ActiveAttempt {
     pub clock: RunClock,
     /// Why the run was told to exit, if it was.
     pub stop: Option<StopCause>,
-    /// Whether the task's options have changed since it was handed to the task runner.
+    /// Whether the task's options have changed since it was handed to the task runner. If its run
+    /// is then recalled, the attempt goes back to the parent instead of starting with the old
+    /// options.
     pub has_changed_options: bool,
 }
 

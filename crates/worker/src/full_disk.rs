@@ -21,7 +21,8 @@ use crate::{Effect, RunnerCommand, Worker, delete_file};
 const FULL_DISK_PAUSE: Span = Span::secs(1);
 /// How long a parked attempt waits for running attempts to free disk space.
 const PARKED_MAX: Span = Span(muster_proto::limits::IDLE_FIT_MAX.0 / 2);
-/// After the disk was full, the concurrency limit rises by one after this many completed runs.
+/// After the disk was full, the concurrency limit rises by one after this many successes. In this
+/// module, a *success* is any run that ends with a result, even if its task has failed.
 const SUCCESSES_PER_STEP: usize = 16;
 
 impl Worker {
@@ -159,7 +160,7 @@ impl Worker {
         }
     }
 
-    /// Counts a completed run, and gradually raises the concurrency limit.
+    /// Counts a run that has ended with a result, and gradually raises the concurrency limit.
     pub(crate) fn count_success(&mut self) {
         self.full_disk_retries = 0;
         self.successes += 1;

@@ -1,6 +1,6 @@
 //! The worker's state machine. It accepts task attempts, stages (fetches) their inputs, runs as
 //! many as fit, and keeps each result until its parent has acknowledged it. The parent is a foreman
-//! or a master; the worker does not distinguish them.
+//! or a master.
 //!
 //! ```text
 //! assigned ──> Staging ─────────> Waiting ───────────> Running ──> reported ──> acknowledged
@@ -135,7 +135,7 @@ pub struct Worker {
     copy_bytes_by_slot: BTreeMap<u32, u64>,
     /// The limit on concurrent runs. It is `usize::MAX` unless the disk was full.
     concurrent_max: usize,
-    /// Completed runs since `concurrent_max` last changed.
+    /// Runs that have ended with a result, even a failure, since `concurrent_max` last changed.
     successes: usize,
     /// No run starts before this time. Set when a run finds the disk full while running alone.
     paused_until: Time,

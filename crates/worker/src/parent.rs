@@ -109,10 +109,12 @@ impl Worker {
         latest.0 == epoch
     }
 
-    /// Handles a master that was started from a copied state directory, such as a backup. The
-    /// original master may have reached a higher epoch since the copy was made. In that case, the
-    /// worker closes the link, unless the copy has explicitly taken over since the worker first saw
-    /// that epoch. Then the worker asks the copy to raise its epoch above the original's.
+    /// Handles a master that was started from a copied state directory, such as a backup.
+    ///
+    /// The original master may have reached a higher epoch since the copy was made. If the copy has
+    /// explicitly taken over since the worker first saw that epoch, the worker asks the copy to
+    /// raise its epoch above the original's. Otherwise the copy is outdated, and the worker closes
+    /// the link.
     pub(crate) fn handle_copied_master(
         &mut self,
         now: Time,

@@ -4,7 +4,11 @@
 //! become `data/a.txt` in the sandbox.
 //!
 //! A file outside the current directory, such as `../a.txt`, gets its base name, and the command is
-//! given `a.txt` instead of the path. The file also keeps `../a.txt` as a second name.
+//! given `a.txt` instead of the path.
+//!
+//! If the path is relative, the file is also placed at that path, so that a program that opens
+//! `../a.txt` on its own still finds it. This copy lies inside the sandbox too, because the worker
+//! then runs the task in a subdirectory of the sandbox.
 
 use muster_proto::{RelPath, os_text};
 
@@ -16,7 +20,8 @@ use crate::describe::sandbox_path::parse_sandbox_path;
 pub(crate) struct SandboxName {
     pub(crate) word: String,
     pub(crate) name: RelPath,
-    /// The file's `../` name, if its relative path leads out of the working directory.
+    /// The path at which the file is placed in addition to `name`, such as `../a.txt`. Set only for
+    /// a relative path that leads out of the current directory.
     pub(crate) outside_name: Option<RelPath>,
     /// Whether `word` differs from the given path.
     pub(crate) is_renamed: bool,
@@ -63,7 +68,8 @@ pub(crate) fn sandbox_name_of(path: &str) -> Result<RelPath, EnsembleError> {
     Ok(SandboxName::of(path)?.name)
 }
 
-/// Normalises a relative path, and returns it if it leads out of the working directory.
+/// Returns the normalised form of a relative path that leads out of the current directory. For
+/// example, `../d/../a.txt` becomes `../a.txt`. Returns `None` for any other path.
 pub(crate) fn outside_relative_name(path: &str) -> Option<RelPath> {
     let mut parts: Vec<&str> = Vec::new();
     for part in path.split('/').filter(|part| !matches!(*part, "" | ".")) {

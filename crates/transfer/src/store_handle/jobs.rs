@@ -98,12 +98,12 @@ fn contains_or_mark_expected(store: &ContentStore, digest: Digest) -> bool {
 
 fn find_local(store: &ContentStore, peer_store: Option<&PeerStore>, wanted: HashTree) -> bool {
     if wanted.bytes <= SMALL_FILE_BYTES_MAX {
-        // Do not look in the peer's store. Files this small are packed into shared segment files,
-        // which only the peer itself can read.
+        // Do not look in the peer's store. Files of up to 64 KiB are packed into shared segment
+        // files, which only the peer itself can read.
         return store.may_have(wanted.digest) && store.has_intact(wanted.digest);
     }
-    // Files up to `SMALL_BYTES` (1 MiB) are copied from the peer's store here. Larger files are
-    // looked up by the `parts` module, on other threads.
+    // Files between 64 KiB and 1 MiB (`SMALL_BYTES`) are copied from the peer's store here. Larger
+    // files are looked up by the `parts` module, on other threads.
     store.has_intact(wanted.digest)
         || wanted.bytes <= SMALL_BYTES
             && peer_store

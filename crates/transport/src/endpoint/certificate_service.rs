@@ -49,8 +49,7 @@ struct ForwardingState {
     unreachable_until: Time,
 }
 
-/// Marks a request as being forwarded until the guard is dropped. The bytes are the request's
-/// signature.
+/// Keeps a request's signature in `forwarded_signatures` until the guard is dropped.
 struct ForwardingGuard<'a> {
     service: &'a CertificateService,
     signature: &'a [u8],

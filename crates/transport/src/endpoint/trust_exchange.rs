@@ -64,8 +64,8 @@ async fn exchange_with(credentials: Credentials, address: SocketAddr) {
         else {
             return;
         };
-        // A foreman polls rarely, because it also receives the list over its regular links. Its
-        // queries only tell the peer which list it has.
+        // A foreman polls rarely, because it also receives the list over its regular links. It
+        // polls only so that the peer learns which version of the list the foreman has.
         let is_foreman = credentials.peer().role == Role::Foreman;
         let mut next_poll = Instant::now()
             + if is_foreman {

@@ -30,7 +30,9 @@ pub struct Token {
     secret: [u8; SECRET_BYTES],
     /// The federation's id. The federation's name is this number in hexadecimal.
     federation: u64,
-    /// A prefix of the digest of the authority's key, or of the text in a token from `for_text`.
+    /// A digest prefix with which the holder verifies the reply. In an invitation, it is the digest
+    /// of the authority's key. A token from `for_text` is exchanged for ready-made credentials, and
+    /// holds the digest of those credentials instead.
     authority_digest: [u8; AUTHORITY_BYTES],
     /// Addresses of processes that answer or forward certificate requests.
     pub addresses: Vec<String>,
@@ -292,6 +294,9 @@ impl Authority {
 
     /// Consumes one use of an invitation on behalf of the key `applicant`. The same applicant may
     /// repeat the request in case the reply was lost.
+    ///
+    /// `check` may refuse the request first, in which case no use is consumed. The inner result is
+    /// the invitation or the refusal, and the outer error is a failure on the authority's side.
     pub(super) fn redeem(
         &self,
         token_certificate: &CertificateDer<'_>,

@@ -5,8 +5,9 @@
 //! foreman keeps the credentials in `POOL/tokens/ID`, where `POOL` is the worker pool's directory
 //! and `ID` is the key's digest.
 //!
-//! The first request renames the file to `ID.SENDER`, where `SENDER` is the digest of the sender's
-//! TLS key. That sender can repeat the request, but no other sender can use the token.
+//! The first request renames the file to `ID.WORKER`, where `WORKER` is the digest of the
+//! requesting worker's TLS key. That worker can repeat the request, but no other worker can use the
+//! token.
 //!
 //! The token also contains a digest of the credentials, so the worker can verify what it receives.
 

@@ -74,8 +74,8 @@ pub fn keep_renewed(credentials: Credentials) -> BoxFuture<'static, ()> {
     })
 }
 
-/// Renews all certificates that are due, and returns the host's current credentials. This call
-/// blocks.
+/// Renews all certificates that are due. On a joined host, returns the host's reloaded credentials.
+/// This call blocks.
 fn renew_now(credentials: &Credentials) -> Option<HostCredentials> {
     // In a process that can read the authority's key, `certificate()` renews the certificate as a
     // side effect.

@@ -281,8 +281,9 @@ impl RuleTask {
 pub struct RuleAtSite {
     /// The task, with the checksum of its outputs as `key`.
     pub task: RuleTask,
-    /// Whether a run has checked the outputs, which it does before it logs `# COMPLETED`. From then
-    /// on, the master does not recompute the outputs.
+    /// Whether a run has verified that these outputs are the versions that its rules have read. A
+    /// run does that before it logs `# COMPLETED`. From then on, the master does not recompute the
+    /// outputs.
     pub is_checked: bool,
 }
 

@@ -1,5 +1,8 @@
 //! Decides which Makeflow rule runs next, and which intermediate files can be deleted.
 //!
+//! A rule is *complete* once it has succeeded. It has *ended* if it is complete or has failed
+//! permanently.
+//!
 //! Rules are ordered so that one branch completes before the next begins ([`Graph::order`]). A rule
 //! starts *early* if a rule before it in this order has not ended.
 //!
@@ -68,7 +71,7 @@ pub struct StorageError {
 }
 
 impl Schedule {
-    /// Creates a schedule. `complete` marks the rules that an earlier run finished.
+    /// Creates a schedule. `complete` marks the rules that succeeded in an earlier run.
     pub fn new(
         makeflow: &Makeflow,
         graph: &Graph,

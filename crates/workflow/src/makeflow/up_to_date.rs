@@ -43,7 +43,8 @@ pub struct DirectoryState {
     pub hashes: [u64; 2],
     /// The latest modification time, in microseconds since 1970.
     pub modified_us: u64,
-    /// The latest inode change time, which programs cannot backdate. `None` if rules write there.
+    /// The latest inode change time, which programs cannot backdate. `None` if rules write into the
+    /// directory, in which case only `hashes` can show that it is unchanged.
     pub changed_us: Option<u64>,
 }
 
