@@ -146,7 +146,8 @@ pub struct TrustQuery {
     pub certificate: Vec<u8>,
     /// The version number of the sender's trust list.
     pub number: u64,
-    /// The port on which the sender listens, if it can read the authority's key.
+    /// The port on which the sender listens, if it can read the authority's key. The peer may then
+    /// forward certificate requests to that port.
     pub authority_port: Option<u16>,
 }
 

@@ -83,7 +83,7 @@ pub enum Input<L> {
     Fetched {
         link: LinkId,
         digest: Digest,
-        /// Whether the contents are now in the store and verified.
+        /// Whether the file is now in the store and verified.
         end: FetchResult,
     },
     /// A large requested file has started to arrive. It can be streamed to children before it is
@@ -98,7 +98,7 @@ pub enum Input<L> {
         sender: u64,
     },
     /// A peer has requested a file that the store lacks. The state machine may still believe that
-    /// the file is there.
+    /// the file is there, and can now fetch it again.
     Missed {
         digest: Digest,
     },
@@ -123,7 +123,7 @@ pub enum StoreEvent {
     SenderGone {
         /// The connection's number, as in [`Input::Announced`].
         sender: u64,
-        /// Whether the connection broke, in which case the user may reconnect.
+        /// Whether the connection broke, in which case the client may reconnect.
         may_return: bool,
     },
     /// The answer to [`StoreRequest::Save`]; none if the disk has failed.
@@ -155,9 +155,9 @@ pub enum Relation {
 /// The result of a fetch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FetchResult {
-    /// The contents are in the store, verified.
+    /// The file is in the store, verified.
     Stored,
-    /// The peer does not have the contents.
+    /// The peer does not have the file.
     Absent,
     /// The transfer failed; another attempt may succeed.
     Failed,
@@ -202,7 +202,7 @@ pub enum Output<E, C> {
         frame: Frame,
         gate: Gate,
     },
-    /// Fetch contents into the store from the peer of `link`. `Input::Fetched` reports the end.
+    /// Fetch a file into the store from the peer of `link`. `Input::Fetched` reports the end.
     Fetch {
         link: LinkId,
         digest: Digest,
@@ -210,7 +210,7 @@ pub enum Output<E, C> {
         bytes: u64,
         urgency: Urgency,
     },
-    /// Raise the urgency of contents that are being fetched.
+    /// Raise the urgency of a file that is being fetched.
     Hurry {
         digest: Digest,
         urgency: Urgency,

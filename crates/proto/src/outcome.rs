@@ -42,8 +42,8 @@ pub enum AttemptEnd {
     Ran(Arc<RunResult>),
     /// The attempt was lost without a result. The task needs another attempt.
     Lost(Loss),
-    /// The attempt was lost because its files do not fit on the child's disk, even without other
-    /// tasks. The value is a lower bound on their size in bytes.
+    /// The attempt was lost because its files do not fit on the disk of the worker or site, even
+    /// without other tasks. The value is a lower bound on their size in bytes.
     TooLarge(u64),
 }
 

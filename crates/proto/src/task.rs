@@ -119,8 +119,9 @@ pub struct Template {
     /// The options as last submitted, before any `muster update`. Set by the master when the tasks
     /// are updated.
     pub submitted_options: Option<Box<TaskChanges>>,
-    /// The original template, if `muster update` has derived this template from it. Without a
-    /// `submit`, this id lets updated and unchanged tasks share limits such as `running_max`.
+    /// The original template, if `muster update` has derived this template from it. Limits such as
+    /// `running_max` normally apply per `submit`. If `submit` is `None`, they apply per original
+    /// template, so that updated and unchanged tasks still share them.
     pub first_template: Option<crate::TemplateId>,
 }
 

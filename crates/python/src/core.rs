@@ -174,8 +174,8 @@ impl Core {
         self.0.state().has_open_task(number)
     }
 
-    /// Waits up to `timeout` seconds for an outcome, or for what a followed task writes; returns whether there is one. Signals do not
-    /// interrupt the wait.
+    /// Waits up to `timeout` seconds for an outcome or for output of a followed task. Returns
+    /// whether either is available. Signals do not interrupt the wait.
     fn ready(&self, py: Python<'_>, timeout: f64) -> PyResult<bool> {
         let timeout = parse_seconds(timeout)?;
         py.detach(|| self.0.state().wait_for_ended(timeout))
@@ -188,24 +188,28 @@ impl Core {
         ended.into_iter().map(Outcome::from).collect()
     }
 
-    /// Accepts the outcomes of tasks, by the master's ids, so that it may remove them. Ids of 0 are ignored.
+    /// Acknowledges the outcomes of the tasks with these ids, so that the master may remove the
+    /// outcomes. The id 0 stands for a task that was never submitted, and is ignored.
     fn accept(&self, tasks: Vec<u64>) {
         let tasks = tasks.into_iter().filter(|task| *task > 0);
         self.0.state().accept_outcomes(tasks.map(TaskId));
     }
 
-    /// Records that the script has collected a task's result. `task` is the master's id.
+    /// Records that the script has taken the result of the task with the id `task`, so that the
+    /// task's key is released when the queue closes.
     fn mark_taken(&self, task: u64) {
         self.0.state().mark_taken(TaskId(task));
     }
 
-    /// Keeps all task keys after the queue closes, because the script has failed.
+    /// Keeps all task keys after the queue closes, so that a script that has failed can reuse the
+    /// results when it runs again.
     fn keep_keys(&self) {
         self.0.state().keep_keys();
     }
 
-    /// Waits for keyed tasks from earlier processes, unless this process has submitted a keyed
-    /// task.
+    /// Starts receiving the outcomes of *dormant* tasks: tasks with keys that an earlier process
+    /// submitted. Does nothing once this process has submitted a task with a key, because the
+    /// script then finds its earlier tasks by key.
     fn await_dormant(&self) {
         self.0.state().await_dormant_tasks();
     }
@@ -242,8 +246,8 @@ impl Core {
         Ok(status_json::status(None, &status).to_string())
     }
 
-    /// Returns the event log's lines after a position, and the next position if there are more
-    /// lines.
+    /// Returns the event log's lines after `after`, and the position at which to continue. That
+    /// position is `None` at the end of the log.
     fn events(&self, py: Python<'_>, after: Position) -> PyResult<(String, Option<Position>)> {
         let (offset, line_bytes, line_hash) = after;
         let position = LogPosition {

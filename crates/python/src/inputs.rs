@@ -11,9 +11,9 @@ use pyo3::prelude::*;
 
 use crate::errors::{to_python, value_error};
 
-/// Returns whether a local path is uploaded when a task names it. The result is `None` if the path
-/// does not exist or is the current directory or an ancestor, and `False` for a directory that
-/// exceeds the limit.
+/// Returns whether a local path is uploaded when a task's command names it. `False` means a
+/// directory that is too large to upload automatically. `None` means that the path does not exist,
+/// or is the current directory or one of its ancestors.
 #[pyfunction]
 pub fn is_uploaded(text: PathBuf) -> Option<bool> {
     let text = os_text::encode(text.as_os_str().as_encoded_bytes()).into_owned();

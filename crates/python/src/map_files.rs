@@ -70,8 +70,9 @@ impl MapFiles {
         })
     }
 
-    /// Adds the next task with its original values, its values as they appear in the command, and
-    /// its inputs. Returns the other files named in the command.
+    /// Adds the next task. `given` are its original values, and `values` are the same values with
+    /// files renamed to their sandbox names. Returns the files that the command names and that are
+    /// not among the explicit `inputs`.
     fn add_task(
         &mut self,
         given: Vec<String>,

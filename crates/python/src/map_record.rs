@@ -113,8 +113,9 @@ impl MapRecord {
         })
     }
 
-    /// Returns the tasks that do not run again: row, earlier run, output directory, and the outcome
-    /// unless the master still has the task.
+    /// Returns the earlier tasks that are reused, each as (row, run number, output directory,
+    /// outcome). The outcome comes from the earlier run's record. It is `None` if the master still
+    /// has the task, and delivers the outcome itself.
     fn take_earlier(&mut self) -> Vec<(u64, u64, PathBuf, Option<Outcome>)> {
         let Some(plan) = &mut self.plan else {
             return Vec::new();
@@ -146,7 +147,8 @@ impl MapRecord {
         number
     }
 
-    /// Lets the record end with its last task. `unsent` is a reserved number that was not submitted.
+    /// Marks the end of submission, so that the record is closed once its last task has ended.
+    /// `unsent` is a reserved number that was not submitted, and that the record must not wait for.
     fn close(&mut self, unsent: Option<u64>) {
         self.plan = None;
         if let Some(number) = unsent {

@@ -213,7 +213,8 @@ impl Outcome {
         self.0.record.note.as_deref()
     }
 
-    /// Whether standard output and standard error are incomplete, because they come from a record.
+    /// Whether (standard output, standard error) are truncated. That can happen if the outcome was
+    /// restored from an earlier run's record.
     #[getter]
     fn cut_streams(&self) -> (bool, bool) {
         self.0.downloaded.truncated_streams.into()

@@ -50,7 +50,9 @@ impl Manager {
         self.try_with_manager(py, |manager| manager.submit(spec))
     }
 
-    /// Appends the report of a task to `reports`, where no signal can lose it. Returns whether there was a task to wait for.
+    /// Waits up to `seconds` for a task to end, and appends its report to `reports`. The report is
+    /// not returned, because a Python signal handler could raise an exception before the caller has
+    /// stored it. Returns `false` if there is no task to wait for.
     fn wait(
         &self,
         py: Python<'_>,

@@ -50,7 +50,8 @@ pub(super) fn fill_status(
             peer: peer.clone(),
             time,
         }));
-        // Report the quality of links to children only. A link to a parent is reported there.
+        // Report the quality of links to children only. The parent reports the link to this
+        // process.
         if status.is_below {
             notes.extend(link_quality_notes(peer, link));
         }

@@ -82,7 +82,7 @@ fn try_run(
             file.rewind()?;
             file.into()
         }
-        // Pass Muster's own executable as the command's input.
+        // Pass Muster's own executable as the command's input, which copies it to a pool's host.
         CommandInput::Program => File::open("/proc/self/exe")?.into(),
     };
     // Use files instead of pipes, which a leftover child process could keep open.

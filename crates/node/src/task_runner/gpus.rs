@@ -63,7 +63,8 @@ impl Gpus {
         }
         let visible = Gpus::visible(grant);
         let own_indices = grant.gpu_range(visible.count());
-        // The user asked for more than this worker's share of the node's GPUs.
+        // The user asked for more than this worker's share of the node's GPUs, so ignore the share
+        // and choose from all GPUs that the process can see.
         if requested > Some(own_indices.len() as u32) {
             return Gpus::discover(&variable, dev_dir, requested);
         }

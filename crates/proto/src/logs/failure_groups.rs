@@ -66,8 +66,9 @@ impl FailureGroups {
         self.retries.extend(tasks.iter().copied());
     }
 
-    /// Returns the size and the first task of each group. The groups with the most unrepaired tasks
-    /// come first.
+    /// Returns each group's number of tasks, and the record of its first task. The record's
+    /// `repaired` field is set to the group's number of repaired tasks. The groups with the most
+    /// unrepaired tasks come first.
     pub fn largest(&self) -> Vec<(u64, TaskRecord)> {
         let mut repaired = TaskSet::default();
         // Go from newest to oldest, because a retry can itself be retried. If task 1 was retried as

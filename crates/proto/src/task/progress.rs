@@ -86,8 +86,8 @@ tagged_fields!(MadeInput {
 pub struct Checkpoint {
     /// The declared checkpoint files, the declared outputs written so far, and any modified inputs.
     pub files: Vec<InputFile>,
-    /// The last `withheld` entries of `files` are not returned to the user if the task is
-    /// cancelled.
+    /// The number of entries at the end of `files` that only the next attempt needs. If the task is
+    /// cancelled, the user gets the other entries as outputs.
     pub withheld: u32,
     /// Describes deleted inputs, directories, links, permissions and sparse files, in the
     /// executor's format.

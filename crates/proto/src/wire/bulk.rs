@@ -4,24 +4,27 @@
 //! Large files are transferred in 16 KiB pieces, called *chunk groups*. A group's *proof* is the
 //! part of the file's BLAKE3 hash tree that verifies the group against the file's digest.
 //!
-//! The requester opens a stream and sends a `u32` length and a [`BulkRequest`] in the postcard
-//! encoding. What follows depends on the request. File sizes are sent as `u64`, and the size
-//! [`ABSENT`] means that the sender does not have the file.
+//! The side that opens a stream is its *requester*, and the other side is its *server*. The
+//! requester sends a `u32` length and a [`BulkRequest`] in the postcard encoding. What follows
+//! depends on the request. File sizes are sent as `u64`. If a file is missing, [`ABSENT`] is sent
+//! in place of its size.
 //!
 //! Uploads:
 //!
 //! - `Put`: the requester sends the size and data of each file. The server answers with the byte 1
 //!   once all files are verified and visible in its store.
-//! - `Offer`: the server downloads the file from the requester, and then answers as for `Put`.
-//! - `Resume`: the server first answers with the number of bytes that it already has, as `u64`.
-//!   Unless that is 0, it continues as for `Offer`.
-//! - `Push`: the requester sends small files before they are asked for, each as its digest, size
-//!   and data. There is no answer.
+//! - `Offer`: the server downloads the file from the requester with `Range` requests on other
+//!   streams, and then answers with the byte 1.
+//! - `Resume`: the server answers with the number of bytes that it kept from an interrupted upload,
+//!   as `u64`. It then downloads the rest as for `Offer`. If it kept nothing, the answer 0 ends the
+//!   request, and the requester must start a new upload.
+//! - `Push`: the requester sends small files that the server has not asked for yet, each as its
+//!   digest, size and data. There is no answer.
 //!
 //! Answers to downloads:
 //!
-//! - `Get`: the size and data of each file, in order. For a file that the server has already
-//!   pushed, the answer is [`PUSHED`] and the sequence number of that push as `u64`.
+//! - `Get`: the size and data of each file, in order. If a file was already sent on a `Push`
+//!   stream, the answer is [`PUSHED`] and the sequence number of that push as `u64`.
 //! - `Parts`: the size of the whole file, then the requested groups with their proofs. The format
 //!   is bao (verified streaming with BLAKE3), with groups of [`GROUP_BYTES`].
 //! - `Range`: the size of the whole file, then the part of the range that exists.
@@ -48,7 +51,7 @@ use crate::peer::is_name;
 use crate::task::FileRef;
 use crate::wire::bounded_decoder;
 
-/// Sent instead of a file size if the server does not have the file.
+/// Sent instead of a file size if the file is missing.
 pub const ABSENT: u64 = u64::MAX;
 
 /// Sent instead of a file size if the file was already pushed. Since version 9.
@@ -77,7 +80,7 @@ pub enum BulkRequest {
     Get(Vec<Digest>),
     /// Uploads these files, whose data follows on the stream.
     Put(Vec<Digest>),
-    /// Asks which of these files the receiver has.
+    /// Asks which of these files the server has.
     Have(Vec<Digest>),
     /// Downloads parts of a large file.
     Parts {
@@ -90,12 +93,12 @@ pub enum BulkRequest {
     SitePeers {
         /// The file that the worker needs.
         digest: Digest,
-        /// The UDP port at which the asking worker serves files to the other workers; 0 if it does not.
+        /// The UDP port at which the requester serves files to the other workers; 0 if it does not.
         port: u16,
     },
     /// Asks for a URL from which the file can be fetched.
     SourceUrl(Digest),
-    /// Tells the receiver a URL from which the file can be fetched.
+    /// Tells the server a URL from which the file can be fetched.
     PutSourceUrl(Digest, SourceUrl),
     /// Asks for a proof, to verify chunk groups that come from another source.
     Proof {
@@ -104,8 +107,8 @@ pub enum BulkRequest {
         /// The groups, at most [`PROOF_GROUPS_MAX`].
         groups: Groups,
     },
-    /// Opens a stream on which the sender pushes small files before they are requested. Since
-    /// version 9.
+    /// Opens a stream on which the requester uploads small files before the server asks for them.
+    /// Since version 9.
     Push,
     /// Downloads a byte range of a large file without proofs. Used between a user and a master.
     /// Since version 10.
@@ -117,7 +120,7 @@ pub enum BulkRequest {
         /// The number of requested bytes.
         bytes: u32,
     },
-    /// Offers a large file, which the receiver then downloads with `Range` requests. Since version
+    /// Offers a large file, which the server then downloads with `Range` requests. Since version
     /// 10.
     Offer(FileRef),
     /// Sets up a TCP stream. Another request follows, and its file data is sent over that stream.

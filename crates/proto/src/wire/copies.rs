@@ -10,8 +10,8 @@
 //! * `Mirror`: [`Signal`]s from the primary and [`Progress`] from the standby. On a second stream
 //!   the standby lists the digests that it has, and the primary sends [`CopyItem`]s.
 //! * `Backup`: [`CopyItem`]s, which are also the format of the backup file.
-//! * `Identify`: the dialer is a foreman. If it already serves a master that has replaced this
-//!   one, it sends one byte, which fences this master.
+//! * `Identify`: the dialer is a foreman. If the foreman already serves a master that has replaced
+//!   the dialled master, it sends one byte, which fences the dialled master.
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

@@ -70,6 +70,7 @@ pub struct FileVersion {
 
 impl FileVersion {
     /// Returns whether this version should overwrite an `earlier` version from the same person.
+    /// `Ok(false)` means that the file already has the right contents.
     ///
     /// Suppose that task 5 wrote the file when tasks 1 to 10 had been submitted. Task 11 may
     /// overwrite it, just as rerunning a shell command would, because task 11 was submitted

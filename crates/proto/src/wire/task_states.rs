@@ -21,7 +21,8 @@ pub struct QueueInfo {
     pub open: QueueSize,
     /// The limit on `open`.
     pub open_max: QueueSize,
-    /// The name of the project's owner. A requester with an owner's rights gets their own name.
+    /// The name of the project's owner. If the requester is a named user with an owner's rights,
+    /// this is the requester's name instead.
     pub owner: Option<String>,
 }
 
