@@ -88,7 +88,7 @@ impl KeyDistribution {
                 .send_to_all(targets, &credentials, location)
                 .await;
         }
-        // Wait for the hosts that were not reached to confirm by themselves.
+        // Wait for the hosts that were not reached to confirm by polling.
         let mut hosts = authority.members()?;
         hosts.retain(|host| {
             host.revoked.is_none()
@@ -102,9 +102,9 @@ impl KeyDistribution {
         };
         timeout(CONFIRMATION_TIMEOUT, wait_for_hosts).await.ok();
         distribution.report(authority, &hosts);
-        // Look for masters that are running but were not reached. If a host with the master role
-        // confirmed by itself, it runs either such a master or only a standby. Assume a master if
-        // the catalog lists an unconfirmed master at that site, or if the catalog gave no list.
+        // Find the hosts that may run a master that was not reached. A host with the master role
+        // that confirmed by polling is up, but it may run only a standby. Count the host if the
+        // catalog lists an unconfirmed master at its site, or if the catalog gave no list.
         let master_prefix = |host: &JoinedMember| format!("{}/master/", host.peer.site);
         let has_unconfirmed_master = |host: &JoinedMember| {
             distribution

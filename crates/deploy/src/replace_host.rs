@@ -37,8 +37,8 @@ pub struct Deployment {
     pub sites: BTreeMap<String, SiteRecord>,
     /// The sites that have a tunnel.
     tunnels: BTreeSet<String>,
-    /// The addresses of the catalog replicas on other hosts. Empty unless those replicas form a
-    /// majority on their own.
+    /// The addresses of the catalog replicas on other hosts. Empty if those replicas are not a
+    /// majority, because the catalog then cannot survive the loss of this host.
     replicas: Vec<String>,
     /// The catalog replica on the host that wrote the backup.
     own_replica: Option<Peer>,

@@ -59,7 +59,7 @@ pub struct AllPairsOptions {
 }
 
 /// Compares the pairs listed in the file `block`. This is what runs on a worker. Returns the
-/// encoded results and the first failure.
+/// encoded results, and the error message of the first comparison that failed.
 ///
 /// # Errors
 /// Fails if a set, the block or the program cannot be read.
@@ -356,9 +356,10 @@ impl AllPairsRun<'_> {
         WorkflowJob::of_block(command, inputs, "allpairs")
     }
 
-    /// Appends a result, which may have several lines. For matrix output, line breaks become
-    /// `NEWLINE_PLACEHOLDER`. Otherwise, a later line that looks like the start of another result
-    /// is indented by one space.
+    /// Appends a result, which may have several lines. For matrix output, the result must stay on
+    /// one line, so its line breaks become `NEWLINE_PLACEHOLDER`. Otherwise, a continuation line
+    /// that looks like another pair's result is indented by one space, so that a resumed run does
+    /// not skip that pair.
     fn write_result(&self, result: &[u8], text: &mut Vec<u8>) {
         let writes_matrix = self
             .options

@@ -397,8 +397,9 @@ impl Collector<'_> {
             return Ok(());
         }
         if output.location == OutputLocation::Site || self.sources.staged.contains(&bytes) {
-            // The user does not receive this directory, but dependent tasks need it, just like an
-            // unchanged input. `--output .` (`is_whole_directory`) passes neither on.
+            // The user does not receive this directory, but dependent tasks need it, so record it
+            // like an unchanged input. The exception is `--output .` (`is_whole_directory`), which
+            // never passes unchanged inputs on to dependent tasks.
             self.unchanged_inputs
                 .extend((!output.is_whole_directory()).then(|| (name.clone(), output.location)));
             return Ok(());
@@ -456,8 +457,8 @@ impl Collector<'_> {
     }
 
     /// Looks up the last component of `name` in `dir`, and collects the entry if it is a regular
-    /// file that the task has written. Returns the entry's kind or the reason why it is missing.
-    /// The outer error fails the whole run.
+    /// file that the task has written. The inner result is the entry's kind, or the reason why this
+    /// entry is missing. An outer error fails the whole run.
     fn collect_entry(
         &mut self,
         dir: BorrowedFd<'_>,

@@ -62,7 +62,8 @@ pub enum UserNamespace {
     ForOverlay,
 }
 
-/// The fork server. Dropping this value kills all supervisors and all processes of tasks, and returns when they are dead.
+/// The fork server. Dropping this value kills all supervisors and all processes of tasks, and
+/// returns when they are dead.
 #[derive(Debug)]
 pub struct ForkServer {
     config: ForkServerConfig,
@@ -98,8 +99,8 @@ pub struct SupervisorLink {
 }
 
 impl ForkServer {
-    /// Starts the fork server. `program` is a command whose process calls [`super::run_fork_server`]. Slots left over
-    /// in the state directory are removed first.
+    /// Starts the fork server. `program` is a command whose process calls
+    /// [`super::run_fork_server`]. Slots left over in the state directory are removed first.
     ///
     /// # Errors
     /// Fails if old slot directories cannot be removed, a path is not UTF-8, or the program cannot

@@ -47,7 +47,8 @@ pub fn has_wildcard_directory(name: &str) -> bool {
 /// The name is cut after the first `*` or `?`, but not at a bracket, because brackets are common in
 /// real directory names such as `run[1]`.
 ///
-/// The name of a `Required` output (one that the task must write) is taken literally and not cut.
+/// The name of a `Required` output (one that the task must write) is taken literally, so it is not
+/// cut and all its parent directories are created.
 pub(super) fn name_to_prepare(output: &OutputFile) -> RelPath {
     let name = output.name.as_str();
     name.find(['*', '?'])

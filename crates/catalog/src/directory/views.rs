@@ -1,7 +1,7 @@
 //! Read-only queries of the directory, the catalog's key-value store: single items, paginated
 //! listings, and the changes since a revision.
 //!
-//! Each page carries the caller's `age`, which tells the client how stale the page may be.
+//! The argument `age` is copied into the page. It tells the client how stale the page may be.
 
 use std::ops::Bound;
 

@@ -117,7 +117,8 @@ impl Queue {
     /// `Some("8G")`, or `"hold"` with `None`.
     ///
     /// # Errors
-    /// Fails if the option cannot be changed, if its value is invalid, or if the master cannot be reached.
+    /// Fails if the option cannot be changed, if its value is invalid, or if the master cannot be
+    /// reached.
     pub async fn update(
         &self,
         task: TaskNumber,

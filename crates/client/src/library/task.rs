@@ -340,7 +340,8 @@ impl Task {
     /// - A dependency of the new task runs again.
     ///
     /// The master forgets the key when you close or drop the queue, provided that you have received
-    /// the outcome of the task or of a task that depends on it. After a panic, the key is kept.
+    /// the outcome of the task or of a task that depends on it. If your application panics, the
+    /// master keeps the key, so that a restart can reuse the outcome.
     pub fn key(self, key: &str) -> Task {
         self.with_option("key", text(key))
     }

@@ -20,9 +20,10 @@ pub fn replicas_of(location: &MasterLocation) -> Option<Vec<String>> {
         .or_else(|| joined::catalog(location.keys.as_deref()))
 }
 
-/// Returns the addresses for a join token, as a pair: catalog replicas, and other addresses. Any
-/// `explicit` addresses go in the second list, because `muster join` detects what kind of daemon
-/// answers at each of them.
+/// Returns the addresses for a join token, as `(catalog replicas, masters on this host)`.
+///
+/// If the user gave `explicit` addresses, the result is `([], explicit)` instead. Those addresses
+/// may include replicas, because `muster join` detects what kind of daemon answers at each.
 ///
 /// # Errors
 /// Fails if the state of this host's masters cannot be read.

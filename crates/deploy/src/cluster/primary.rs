@@ -59,7 +59,7 @@ pub fn request(
 }
 
 /// Waits until a site's foreman has connected to the master. If the site's rules exclude the
-/// project, prints a warning and succeeds.
+/// project, waiting cannot help, so this function prints a warning and succeeds.
 pub fn wait_for_site(location: &MasterLocation, site: &str) -> Result<(), ClusterError> {
     let connected = wait_for(
         &format!("the foreman of {site} to connect to the master"),

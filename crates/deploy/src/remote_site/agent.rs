@@ -121,7 +121,7 @@ fn hop(args: &AgentArgs, host: &str) -> io::Result<std::process::ExitStatus> {
 }
 
 fn serve(site: &Site) -> Result<(), FileError> {
-    // Announce port 0, because only a tunnel has a port to announce.
+    // The probe port is 0, because only the relay of a user's tunnel opens one.
     send(&Hello::new(0))?;
     let mut responders = Vec::new();
     while let Some(request) = protocol::receive(&mut io::stdin().lock()) {

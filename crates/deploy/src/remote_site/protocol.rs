@@ -100,8 +100,8 @@ pub struct Hello {
     /// The agent's release. Empty for release 0.5, which does not send it.
     #[serde(default)]
     pub release: String,
-    /// A loopback port on which the remote end accepts one connection. It is used to test whether
-    /// sshd allows port forwarding.
+    /// A loopback port on which the relay of a user's tunnel accepts one connection, to test
+    /// whether sshd allows port forwarding. A site's agent opens no such port, and sends 0.
     #[serde(default)]
     pub probe_port: u16,
 }

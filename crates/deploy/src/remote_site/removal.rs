@@ -75,8 +75,8 @@ pub fn list_standbys(site: &Site) -> Result<Vec<Standby>, CommandError> {
     Ok(standbys)
 }
 
-/// Returns all masters installed in this account if the account's master key was issued for this
-/// site, and otherwise none.
+/// Returns the installed masters that belong to the site. They all use the same master key, so the
+/// list is empty unless that key was issued for this site's standby.
 fn standby_masters(site: &Site) -> Result<Vec<Daemon>, CommandError> {
     if !has_role(site, Role::Master) {
         return Ok(Vec::new());

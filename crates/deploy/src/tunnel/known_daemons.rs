@@ -83,8 +83,7 @@ impl KnownDaemons {
                     configured: with_loopback(
                         host.as_ref().map(|host| host.parents()).unwrap_or_default(),
                     ),
-                    // No renewal is needed here, because the user's commands renew this
-                    // certificate.
+                    // Use the certificate as it is, because the user's commands renew it.
                     credentials: host.map(|host| host.credentials),
                     replicas: with_loopback(KnownReplicas::read(keys)),
                     invitation: login.map(|login| login.invitation).unwrap_or_default(),

@@ -50,7 +50,8 @@ impl CompareFunction {
     }
 
     /// Compares the pairs in a block. Returns the encoded results (see [`parse_results`]) and the
-    /// first error message. A failed pair has no result, but does not stop the other pairs.
+    /// error message of the first pair that failed. A failed pair has no result, but does not stop
+    /// the other pairs.
     pub fn compute(
         &self,
         block: &PairBlock,

@@ -181,7 +181,7 @@ impl MasterQueue {
         }
     }
 
-    /// Submits a job, and returns its inputs.
+    /// Submits a job. Returns the job's input files with their digests.
     ///
     /// # Errors
     /// Fails if one of the job's files cannot be read or has no valid name in the sandbox.
@@ -203,7 +203,7 @@ impl MasterQueue {
         Ok(inputs)
     }
 
-    /// Hashes a job's input files and returns them as `submit` would, without submitting the job.
+    /// Returns a job's input files with their digests, without submitting the job.
     ///
     /// # Errors
     /// Fails if one of the job's files cannot be read or has no valid name in the sandbox.

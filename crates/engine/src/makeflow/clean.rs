@@ -32,7 +32,7 @@ pub enum CleanWhat {
     Outputs,
     /// Files that other rules need.
     Intermediates,
-    /// Nothing: there is no cache.
+    /// No files. Makeflow has this choice, but Muster keeps no cache for a workflow.
     Cache,
 }
 
@@ -121,8 +121,9 @@ fn clean_nested(makeflow: &Makeflow, nesting: &Nesting) -> Result<(), CommandErr
 
 /// Removes the log, except for the entries of unfinished tasks, which a master may still hold.
 ///
-/// The next run needs these entries to cancel the tasks. However, it would reuse a task whose entry
-/// has the hash of the task's inputs as its key. Each key is therefore replaced by "cleaned".
+/// The next run needs these entries to cancel the tasks, but it must not reuse the tasks. A run
+/// reuses a task if the entry's key equals the current hash of the task's command and inputs. Each
+/// key is therefore replaced by "cleaned", which matches no hash.
 fn remove_log(path: &Path) -> Result<(), FileError> {
     let logged = log::read(&String::from_utf8_lossy(
         &fs::read(path).unwrap_or_default(),

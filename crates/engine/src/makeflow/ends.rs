@@ -1,8 +1,9 @@
 //! Handles the end of a Makeflow rule's job: logs a success, or retries or fails the rule.
 //!
 //! A job can also end without a result through no fault of its rule, for example because a site
-//! lost one of its inputs. Such a job counts as skipped, not as failed. In this file, the `Skipped`
-//! variants are chosen for their effect:
+//! lost one of its inputs. Such a job counts as skipped, not as failed. This file passes a
+//! `Skipped` variant to `Engine::skip` for its effect, even if the variant's name does not describe
+//! the cause:
 //!
 //! - `Delivered` starts the rule again at once if its inputs are ready.
 //! - `Dependency` makes the rule wait, if necessary until the engine makes another pass over the

@@ -146,7 +146,7 @@ impl Engine<'_> {
     }
 
     /// Returns the numbers of waiting, running, complete, failed and aborted rules, for the log.
-    /// The last number is always 0.
+    /// Makeflow's log format has a column for aborted rules, which is always 0 here.
     pub fn counts(&self) -> [usize; 5] {
         let [waiting, running, complete, failed] = self.schedule.counts();
         [waiting, running, complete, failed, 0]

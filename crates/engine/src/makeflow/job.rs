@@ -206,8 +206,9 @@ impl Engine<'_> {
         variables
     }
 
-    /// Returns a rule's `BATCH_OPTIONS`. Returns `None` if no batch system is used, or if neither
-    /// the environment nor any rule sets them.
+    /// Returns a rule's `BATCH_OPTIONS`, which default to those in this process's environment. If
+    /// only other rules set the variable, this rule gets an empty string. Returns `None` if the
+    /// variable is set nowhere, or if no batch system is used.
     pub fn batch_options(&self, rule: &Rule) -> Option<String> {
         let explicit = rule
             .variable(BATCH_OPTIONS)

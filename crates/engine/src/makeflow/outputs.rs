@@ -109,8 +109,8 @@ impl<'a> Outputs<'a> {
         lines
     }
 
-    /// Removes the files that a rule created. Returns an example of an unrelated file that remains
-    /// in one of the rule's directories.
+    /// Removes the files that a rule created. If unrelated files remain in a directory that the
+    /// rule created, returns the path of one of them, for a warning.
     pub fn remove(&self, rule: u32, schedule: &Schedule) -> Result<Option<String>, FileError> {
         let mut unrelated = None;
         for name in self.names(rule) {
@@ -193,9 +193,11 @@ impl<'a> Outputs<'a> {
         Ok(())
     }
 
-    /// Removes the files that `rule` owns under `root`. If the rule owns `root` itself and
-    /// unrelated files remain in it, moves `root` aside unless it is in use, and returns one of
-    /// those files.
+    /// Removes the files that `rule` owns under `root`.
+    ///
+    /// If the rule also owns `root` itself, unrelated files may prevent its removal. `root` is then
+    /// moved aside, unless it is in use. In both cases, the path of one unrelated file is returned,
+    /// for a warning.
     fn remove_directory(
         &self,
         rule: u32,

@@ -142,8 +142,8 @@ impl Engine<'_> {
     pub fn skip(&mut self, number: u32, skipped: Skipped) {
         self.is_submitted_to_project[number as usize] = false;
         let mut producers = self.graph.predecessors[number as usize].iter();
-        // `Delivered` means that the master gave the result to an earlier run of the workflow. The
-        // outputs have since been deleted or modified, so the rule must run again.
+        // `Delivered` asks for an immediate retry. It usually means that the master gave the result
+        // to an earlier run of the workflow, and the outputs have since been deleted or modified.
         let is_ready =
             skipped == Skipped::Delivered && producers.all(|rule| self.schedule.is_complete(*rule));
         let mut inputs = self.makeflow.rules[number as usize].inputs.iter();

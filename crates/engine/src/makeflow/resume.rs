@@ -14,7 +14,8 @@ use super::host_files::HostFiles;
 use super::nesting::Nesting;
 use super::outputs::Outputs;
 
-/// Opens the log and records the start of a run. Also returns the rules' outputs and statuses.
+/// Opens the log and records the start of a run. Returns the log, the record of which files each
+/// rule created, and each rule's status.
 ///
 /// # Errors
 /// Fails if the log cannot be read or written, or another run has locked it.

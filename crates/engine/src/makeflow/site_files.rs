@@ -113,9 +113,9 @@ impl Engine<'_> {
             self.statuses[*rule as usize] == RuleStatus::UpToDate
                 || self.site_files.adopted.contains(rule)
         };
-        // A `Collected` rule runs again only to recreate its garbage-collected files. That is a
-        // problem if their checksum differs from the old checksum in `task.key`, and a consumer has
-        // used the old contents.
+        // A `Collected` rule runs again only to recreate its garbage-collected files. If their
+        // checksum differs from the old one in `task.key`, any consumer that has used the old
+        // contents is out of date. The rule is then invalidated, which reruns its consumers.
         let is_changed = self.statuses[number as usize] == RuleStatus::Collected
             && previous.is_some_and(|previous| previous.task.key != end.site_checksum)
             && self.graph.successors[number as usize]

@@ -206,8 +206,8 @@ impl CellFunction {
         }
     }
 
-    /// Computes a cell's file from its neighbours' files. Returns the same pair as `compute`, but
-    /// the line is always empty.
+    /// Computes a cell's file from its neighbours' files. Returns an empty output, because the
+    /// value goes to the file, and an error message if the computation failed.
     pub fn compute_file(
         &self,
         x: usize,

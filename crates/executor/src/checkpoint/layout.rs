@@ -74,9 +74,9 @@ impl Layout {
     /// Reads the layout of the task's working directory, given as the descriptor `work_dir` and as
     /// its `path`. Call this before collecting outputs.
     ///
-    /// Also returns the files that the snapshot needs although they are not declared as outputs:
-    /// changed inputs and the targets of symbolic links. If the task has deleted an input, all new
-    /// files are returned too. For example, after `gunzip data.gz` the next attempt has no
+    /// Returns the layout, and the undeclared files that the snapshot must also save. These are
+    /// changed inputs and the targets of symbolic links. If the task has deleted an input, they
+    /// include all new files too. For example, after `gunzip data.gz` the next attempt has no
     /// `data.gz`, so it needs `data`.
     pub fn read(
         work_dir: BorrowedFd<'_>,

@@ -40,8 +40,9 @@ impl CheckpointHashes {
     /// Returns whether the checkpoint files have changed. `dir` must be the descriptor that was
     /// passed to `read`.
     ///
-    /// A program may delete all its checkpoint files when it finishes. Such a deletion counts as a
-    /// change only if `may_be_empty` is set.
+    /// If no checkpoint files exist, the program may have deleted them because it finished, so this
+    /// is normally not a change. Set `may_be_empty` to count the deletion as a change, for a
+    /// program that has asked to be restarted.
     pub fn has_changed(&self, dir: BorrowedFd<'_>, run: &RunSpec, may_be_empty: bool) -> bool {
         let files = list_files(dir, run);
         if files.is_empty() && !may_be_empty {

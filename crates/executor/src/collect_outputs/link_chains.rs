@@ -24,7 +24,8 @@ impl<'a> LinkChains<'a> {
         LinkChains(targets.collect())
     }
 
-    /// Returns where `link` finally leads. Returns `None` for a cycle, or for an omitted link.
+    /// Returns where `link` finally leads. Returns `None` for a cycle, or if `link` points outside
+    /// the sandbox.
     pub fn final_target(&self, link: &RelPath) -> Option<RelPath> {
         let mut path = self.0.get(link.as_str())?.clone();
         for _ in 0..CHAIN_LENGTH_MAX {

@@ -22,8 +22,9 @@ use crate::message::ExitReason;
 use crate::open_within::open_within;
 
 impl Collector<'_> {
-    /// Returns whether a symbolic link points to a directory that contains no input or output.
-    /// Always returns false for a link that the user declared as an output by its exact name.
+    /// Returns whether a symbolic link must be replaced by a copy, because it points to a directory
+    /// that contains no input or output. A link that the user declared as an output by its exact
+    /// name is never replaced by a directory, so the result for it is false.
     pub(super) fn leads_to_unreturned_directory(
         &self,
         link: &FoundLink,

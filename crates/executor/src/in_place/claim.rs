@@ -244,8 +244,8 @@ impl RunClaim {
         Ok(fetch_overlap_flags(&open()?) == SPOILED)
     }
 
-    /// Returns whether a later attempt at the task has already started. If none has, and this
-    /// attempt is a retry, records its number.
+    /// Returns whether a later attempt at the task has already started. Otherwise, if this attempt
+    /// is a retry, records its number, so that earlier attempts see that they are superseded.
     pub fn is_superseded(&self, attempt_no: AttemptNo) -> bool {
         // An attempt number is the master's epoch, which grows with each restart, and a counter
         // `n`. It is stored as the target of a symbolic link, zero-padded so that the strings sort
