@@ -156,10 +156,11 @@ async fn add_reasons(client: &Client, live: &mut LiveProject) -> Result<(), Comm
 }
 
 /// Groups similar failed tasks, leaving out the tasks that `muster retry` has resubmitted. Returns
-/// each group's size and first task, largest group first.
+/// each group's size and first task, largest group first. Returns no groups if the failed tasks
+/// fill [`FAILURE_PAGES_MAX`] pages or more.
 ///
-/// Also adds to `superseded_count` the failed tasks whose retry could overwrite the results of a
-/// later run. Reads at most [`FAILURE_PAGES_MAX`] pages of tasks.
+/// Also counts the *superseded* failures in `superseded_count`. A later run may have redone such a
+/// task, so `muster retry` skips it rather than overwrite the newer results.
 async fn group_unretried(
     client: &Client,
     superseded_count: &mut u64,
@@ -194,8 +195,9 @@ async fn group_unretried(
         for record in page {
             if record.state == TaskState::Failed && record.retried_as.is_none() {
                 *superseded_count += u64::from(superseded.contains(record.task));
-                // A failure is repaired if a later run has succeeded with the same command or
-                // output. Repaired failures form their own groups, which are sorted last.
+                // A superseded failure is also *repaired* if its result is known to be replaced,
+                // for example by a later successful run of the same command. Repaired failures form
+                // their own groups, which are sorted last.
                 let is_repaired = superseded.replaced.contains(record.task);
                 let (count, first) = groups
                     .entry((is_repaired, record.failure_pattern()))

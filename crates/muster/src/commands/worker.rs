@@ -328,8 +328,9 @@ impl WorkerArgs {
             .map(usable_time)
     }
 
-    /// Starts the timers that end the worker. Returns the shared connection state if a timer
-    /// depends on the parent.
+    /// Starts the timers that end the worker. Some timers read a `ParentState`, which says whether
+    /// the parent is connected and results are undelivered. Returns that state for the daemon to
+    /// keep up to date, or `None` if the options do not need it.
     fn start_timers(&self, clock: Clock, deadline: Option<Time>) -> Option<Arc<ParentState>> {
         let parent_state = Arc::new(ParentState::default());
         // Adds `--result-timeout` to a timeout while the worker holds undelivered results.

@@ -1,4 +1,7 @@
 //! Counts task outcomes for a run's progress display and final summary.
+//!
+//! A task has *ended* once it has an outcome: it succeeded (`ok`), failed or was cancelled. The
+//! counts named `done` include all ended tasks, whereas `Outcome::is_done` means success.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +24,8 @@ pub struct Tally {
     pub cancelled: u64,
     /// Tasks that needed more than one attempt.
     pub retried: u64,
-    /// Reports for the failures that no separate warning explains.
+    /// The failures that the final summary lists. A failure is left out if one warning covers it
+    /// for all tasks, for example that the program is missing.
     pub reports: FailureReports,
     /// The first thing, such as a file, that a failed task's error output reports as missing.
     first_missing: Option<MissingPart>,
@@ -43,6 +47,7 @@ pub struct Tally {
 /// Task counts for one site.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SiteTally {
+    /// Tasks that have ended at this site, successfully or not.
     pub done: u64,
     pub running: u64,
 }
@@ -105,7 +110,7 @@ impl Tally {
         self.reports.add_unreadable(TaskId(row + 1), error);
     }
 
-    /// Returns the number of tasks with an outcome.
+    /// Returns the number of tasks that have ended, successfully or not.
     pub fn done(&self) -> u64 {
         self.ok + self.failed + self.cancelled
     }

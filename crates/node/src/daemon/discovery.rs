@@ -445,9 +445,10 @@ pub(super) async fn open(
 /// Records in `address_book` which sites should have a link to this master, so that a missing link
 /// can be reported.
 ///
-/// A site is expected if its foreman is registered but serves no project at all. If this master is
-/// behind NAT, where sites may be unable to reach it, every registered site is expected. A site
-/// must qualify in two consecutive checks, which gives it time to connect.
+/// A site is expected if its foreman is registered but serves no project, which suggests that it
+/// cannot reach any master. If this master is behind NAT, where sites may be unable to reach it,
+/// every registered site is expected. A site must qualify in two consecutive checks, which gives it
+/// time to connect.
 async fn track_expected_sites(
     foremen: watch::Receiver<KnownItems>,
     own_addresses: OwnAddresses,

@@ -177,8 +177,9 @@ async fn run_role(
 /// The saved role is `Mirror` for a standby, and `Paired` for a primary that had a standby. Both
 /// start as a standby and consult the catalog, because the other process may be the primary now.
 ///
-/// `took_over` means that the previous start had `--take-over` too. A service repeats its options
-/// on every restart, so the repeated option must not displace a newer primary.
+/// If the previous start had `--take-over` too (`took_over`), the option is ignored when another
+/// process may be the primary now. A service repeats its options on every restart, and would
+/// otherwise displace that newer primary.
 fn initial_role(options: &MasterOptions) -> Result<MasterRole, DaemonError> {
     let mut file = RoleFile::load(&options.common.state_dir)?;
     match (options.start, file.role().clone()) {

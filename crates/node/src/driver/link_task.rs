@@ -423,8 +423,8 @@ impl LinkContext {
         }
     }
 
-    /// Returns whether a link is rate limited. User links and links between a foreman and its
-    /// workers are not.
+    /// Returns whether this process limits the rate of a link. It never limits a user's link, and a
+    /// foreman does not limit the links to its workers.
     fn is_rate_limited(&self, link: &Link) -> bool {
         match (self.credentials.peer().role, link.peer().role) {
             (_, Role::User | Role::Submitter | Role::Observer) | (Role::Foreman, Role::Worker) => {

@@ -206,8 +206,9 @@ fn running_projects(master: &MasterAddressArgs) -> Result<Vec<MasterAddressArgs>
     Ok(projects)
 }
 
-/// Tells each project to stop mirroring its state to the site's standby. If that standby has become
-/// the primary, it rejects the request, even with `--force`.
+/// Tells each project to stop mirroring its state to the site's standby. Fails if that standby has
+/// become the primary, because a primary refuses to exclude its own host. The removal then stops,
+/// even with `--force`.
 fn deny_standbys(
     authority: &Authority,
     site: &str,

@@ -61,7 +61,9 @@ impl RoleFile {
             result => result.map_err(|source| DaemonError::State { path, source })?,
         };
         let location = state::journal_location(dir).unwrap_or_default();
-        // A directory that was copied by hand loses its mirror id and its `took_over` flag.
+        // A directory that was copied by hand loses its mirror id, so that a standby starts over
+        // with a snapshot. It also loses its `took_over` flag, so that `--take-over` works on the
+        // copy.
         if stored.location != location && matches!(stored.role, CopyRole::Mirror(_)) {
             stored.role = CopyRole::Mirror(None);
         }

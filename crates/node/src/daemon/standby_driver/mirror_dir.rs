@@ -130,7 +130,8 @@ impl MirrorDir {
         on_snapshot: impl Fn((MasterId, LocalCopy)),
     ) -> io::Result<()> {
         let mut items = ItemReader::new(input);
-        // Returning `false` updates the count without waking the task that reports progress.
+        // Count each item in `progress`. The inner closure returns `false`, so that the task that
+        // reports progress is not woken for every item.
         let count_item = || {
             progress.send_if_modified(|progress| {
                 progress.items += 1;
@@ -244,5 +245,6 @@ impl MirrorDir {
 
 /// Maximum number of items received between two commits.
 const BATCH_ITEMS_MAX: u64 = 256;
-/// Pending records are committed before a file larger than this is received.
+/// Pending records are committed before a file larger than this is received, so that the primary
+/// need not wait for the whole transfer before it can acknowledge them.
 const LARGE_FILE_BYTES: u64 = 1 << 20;

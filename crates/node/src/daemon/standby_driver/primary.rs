@@ -79,8 +79,8 @@ pub(super) struct PrimaryContext {
     /// The random number that identifies this process in the catalog.
     pub process_id: u64,
     pub took_over_at: Option<Time>,
-    /// The second of the two journal records that a master writes at startup. Every snapshot must
-    /// include this record.
+    /// A master writes two journal records at startup, and this is the number of the second. A
+    /// snapshot waits for this record, so that it includes both.
     pub start_record: Lsn,
     /// The key that identifies this host to a future primary.
     pub own_key: Option<Digest>,

@@ -361,8 +361,10 @@ impl Connection {
     }
 
     /// Returns whether the peer's host holds the federation's authority key, which grants all
-    /// rights in every project. The check needs the authority's member list, so the result is false
-    /// unless this host holds that key too. `key` is the peer's member key.
+    /// rights in every project. `key` is the peer's member key.
+    ///
+    /// The check reads the member list, which exists only beside the authority key. If this host
+    /// lacks the authority key, the result is therefore always `false`.
     async fn has_authority_key(&self, key: Digest) -> bool {
         let dir = self.context.keys_dir.clone();
         // Exclude invited hosts: the authority signs their certificates too, but they do not hold

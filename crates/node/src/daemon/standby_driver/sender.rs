@@ -2,7 +2,8 @@
 //! snapshot and then, for a standby, each change. All calls block.
 //!
 //! The state consists of the journal, the stored files, the event log and the project's settings.
-//! The running master announces its new journal records and file deletions in `context.feed`.
+//! The running master announces its new journal records and file deletions in `context.feed`. The
+//! *peer* is the standby or backup that receives the state.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
@@ -178,6 +179,8 @@ impl Sender<'_> {
         if self.settings.as_ref() != Some(&settings) {
             self.items
                 .write(&CopyItem::Settings(settings.clone()), &[])?;
+            // `Settings` is encoded without the deputies, who therefore need an item of their own.
+            // Omit an empty list, because earlier releases do not know that item.
             if !settings.deputies.is_empty() {
                 self.items
                     .write(&CopyItem::Deputies(settings.deputies.clone()), &[])?;
@@ -187,8 +190,9 @@ impl Sender<'_> {
         Ok(())
     }
 
-    /// Sends a stored file. Returns false if it is missing or damaged. Damage is only noticed after
-    /// the file has been sent, but the peer discards such a file.
+    /// Sends a stored file. Returns `false` if the peer will not have it, because the file is
+    /// missing or damaged. Damage shows only after the file has been sent; the peer then discards
+    /// the file.
     fn send_file(&mut self, digest: Digest) -> io::Result<bool> {
         let mut file = match self.context.store.open_object(digest) {
             Err(ContentError::Absent { .. }) => return Ok(false),

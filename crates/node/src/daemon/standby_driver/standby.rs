@@ -26,8 +26,10 @@ use crate::daemon::master::{MasterStart, RELATIONS, load_identity, remove_stale_
 use crate::daemon::master_roles::RoleContext;
 use crate::daemon::{DaemonError, discovery, open_acceptor, report_ready, state};
 
-/// Runs the standby until it is promoted to primary, and then returns the random number that
-/// identifies this process in the catalog. Returns `None` on shutdown.
+/// Runs the standby until it is promoted to primary, or told to stop. Returns `None` after a stop.
+///
+/// After a promotion, returns the random number under which the catalog has recorded this process
+/// as the primary. The process must keep that number in its new role.
 pub(in crate::daemon) async fn run_standby(
     context: &mut RoleContext<'_>,
 ) -> Result<Option<u64>, DaemonError> {
