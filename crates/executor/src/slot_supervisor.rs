@@ -10,7 +10,7 @@
 //! 3. `wait_for_end` enforces the limits, reads the worker's messages, and kills leftover
 //!    processes.
 //! 4. `build_result` stores the streams, the outputs and a checkpoint.
-//! 5. `clean_up` empties the sandbox for the next attempt.
+//! 5. `clean_up` empties the sandbox for the next run.
 //!
 //! `execute_in_place` performs the same steps in the user's own directory instead of a sandbox.
 //! `docs/decisions/0002-slot-supervisor.md` explains why each slot has a process, and

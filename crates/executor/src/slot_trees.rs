@@ -1,7 +1,7 @@
 //! Reuses large input directories (*trees*), so that they need not be unpacked for every task.
 //!
-//! A worker's *slot* runs one task attempt at a time, and keeps its own copy of each tree. The copy
-//! is moved into the sandbox for an attempt, and moved out afterwards.
+//! A worker's *slot* runs one task at a time, and keeps its own copy of each tree. The copy is
+//! moved into the sandbox for a *run* (one execution of a task), and moved out afterwards.
 //!
 //! A task may modify the copy. Before each reuse, every entry is therefore compared with its
 //! *stamp*: the file metadata recorded when it was unpacked. A task cannot hide a modification,
@@ -30,8 +30,7 @@ pub(super) const SLOT_TREES_DIR: &CStr = c"trees";
 /// The trees of one slot.
 #[derive(Default)]
 pub(super) struct SlotTrees {
-    /// The trees that wait in `SLOT_TREES_DIR` for a later attempt, with the most recently used
-    /// tree last.
+    /// The trees that wait in `SLOT_TREES_DIR` for a later run, most recently used last.
     idle: Vec<SlotTree>,
     /// The trees in the sandbox.
     placed: Vec<SlotTree>,
@@ -136,8 +135,8 @@ impl SlotTrees {
         })
     }
 
-    /// Moves the trees out of the sandbox for later reuse. A tree is left behind if the attempt has
-    /// added or removed any of its entries.
+    /// Moves the trees out of the sandbox for later reuse. If the task has added or removed an
+    /// entry of a tree, that tree stays in the sandbox and is deleted with it.
     ///
     /// All of the task's processes must be dead. Trees that were already idle are evicted, oldest
     /// first, while the idle trees exceed `IDLE_MAX` or `bytes_max`.

@@ -1,9 +1,9 @@
-//! Decides whether an attempt ran out of disk space, regardless of what its program reports, so
-//! that the task can be retried elsewhere (guarantee W4).
+//! Decides whether a run (one execution of a task) ran out of disk space, regardless of what its
+//! program reports, so that the task can be retried elsewhere (guarantee W4).
 //!
-//! Testing the disk after the attempt is not enough, because a task in another slot of the worker
-//! may have freed space by then. Each slot that finds the disk full therefore records the time in
-//! the worker's content store, which all slots share.
+//! Testing the disk after the run is not enough, because a task in another slot of the worker may
+//! have freed space by then. Each slot that finds the disk full therefore records the time in the
+//! worker's content store, which all slots share.
 
 use std::io;
 

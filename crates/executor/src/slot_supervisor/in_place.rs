@@ -58,12 +58,14 @@ impl SlotSupervisor<'_> {
         if let PeriodicWork::Claim(claim) = &mut periodic_work {
             match claim.end() {
                 ClaimEnd::Exclusive(heartbeat) => self.heartbeat = heartbeat,
-                // Two attempts overlapped. Report a cancellation, so that the task runs again. A
-                // task with checkpoints must not run again, because it would resume from files that
-                // both attempts wrote.
+                // Two attempts overlapped, and the other attempt reports no result either. Report a
+                // cancellation, so that the task runs again.
                 ClaimEnd::BothStopped if run.checkpoint.is_none() => {
                     return self.streams.clear().and(not_started(ExitReason::Cancelled));
                 }
+                // Fail the task if the other attempt may already have reported its result. Also
+                // fail a task with checkpoints, because it would resume from files that both
+                // attempts wrote.
                 ClaimEnd::BothStopped | ClaimEnd::OtherEnded => {
                     return self
                         .streams

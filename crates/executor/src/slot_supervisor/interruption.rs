@@ -1,6 +1,6 @@
-//! Finishes an attempt that uses checkpoints: determines whether it was interrupted, and whether it
-//! saved its state. Saved state goes into a snapshot, a copy of the task's files and output
-//! streams from which the next attempt continues.
+//! Finishes a run (one attempt at a task) that uses checkpoints: determines whether it was
+//! interrupted, and whether it saved its state. Saved state goes into a snapshot, a copy of the
+//! task's files and output streams from which the next attempt continues.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -123,7 +123,8 @@ impl SlotSupervisor<'_> {
                 || has_lost_output
                 || self.sandbox.staged.has_changed_above(dir)
                 || self.was_disk_full_since(program.started)?);
-        // A task without checkpoint files has nothing to save, and gets an empty snapshot.
+        // A task that declares no checkpoint files has nothing to save. It gets an empty snapshot,
+        // so its next attempt starts from the beginning.
         let has_saved = checkpoint_outputs(run).next().is_none()
             || is_complete
                 && hashes_at_start.has_changed(

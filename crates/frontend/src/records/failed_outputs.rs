@@ -73,10 +73,11 @@ fn find_suspect_outputs(
         .take(RUNS_MAX)
     {
         let mut record = record?;
-        // Skip two kinds of runs. The first is an earlier run of this same command, if the command
-        // writes to the whole directory. The second is a later step of a pipeline: if `plot`
-        // depends on `simulate`, a new `simulate` does not read the outputs of `plot`, even if they
-        // are in one of its input directories.
+        // Skip an earlier run of this same command if the command may write anywhere in the
+        // directory, because the new run presumably writes those outputs again.
+        //
+        // Also skip a later step of a pipeline: if `plot` depends on `simulate`, a new `simulate`
+        // does not read the outputs of `plot`, even if they are in one of its input directories.
         let is_own_earlier_run = record.start.command == start.command
             && (start.is_in_place
                 || start

@@ -93,7 +93,8 @@ impl SubmitArgs {
         let mut predecessors = self
             .planning
             .dependencies(&self.after, master, master_name)?;
-        // Leave out the dependencies that pass an output file (`--input-from`).
+        // Leave out the dependencies of `--input-from`. They name fixed task numbers, so a retry
+        // takes them from the recorded arguments.
         predecessors.retain(|dependency| match dependency {
             TaskDependency::Common(common) => common.output().is_none(),
             TaskDependency::Each(_) => true,

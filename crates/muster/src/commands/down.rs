@@ -120,8 +120,11 @@ enum RemoteMaster {
     KeepsRunning,
 }
 
-/// Keeps the master on another host from taking over. If it has already taken over, it first hands
-/// the project back. If this host's master was installed with `--standby`, nothing is changed.
+/// Keeps the standby on another host from taking over when this host's master stops. A standby that
+/// has already taken over is first made to hand the project back.
+///
+/// If this host's master was itself installed with `--standby`, the other master is left in charge,
+/// and the result is `KeepsRunning`.
 fn hold_back_standby(master: &Daemon) -> Result<RemoteMaster, CommandError> {
     if master.has_argument("--standby") {
         return Ok(RemoteMaster::KeepsRunning);

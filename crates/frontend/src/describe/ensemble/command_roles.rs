@@ -31,9 +31,12 @@ impl Ensemble {
         paths
     }
 
-    /// Returns the declared outputs to which the task at `position` appends with `>>`, and which
-    /// already have contents. A file is omitted if the command mentions it earlier, as in
-    /// `rm -f out; ./solve >> out`. Tasks with checkpoints are meant to continue their outputs.
+    /// Returns the non-empty declared outputs to which the task at `position` appends with `>>`. A
+    /// resume warns about these files, because they still hold the lines of an earlier attempt.
+    ///
+    /// A file is omitted if the command mentions it before the `>>`, and so may reset it, as in `rm
+    /// -f out; ./solve >> out`. The list is empty for a task with checkpoints, which is meant to
+    /// continue its outputs.
     pub(crate) fn appended_outputs(&self, position: u64) -> Vec<String> {
         if self.settings.checkpoint || !self.command.iter().any(|word| word.contains(">>")) {
             return Vec::new();
@@ -94,7 +97,8 @@ impl Ensemble {
         })
     }
 
-    /// Returns the directory of the first `cd` in a task's command, and the arguments after it.
+    /// Returns the directory of the first `cd` in a task's command, and the rest of the command's
+    /// words up to the next `cd`.
     pub(crate) fn entered_directory(&self, position: u64) -> Option<(String, Vec<String>)> {
         let line = self
             .given_command_of(position)

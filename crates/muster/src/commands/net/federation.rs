@@ -223,8 +223,8 @@ async fn fetch_master_status(
 }
 
 /// Reports that a project has no connected standby. This is a failure if the project allows another
-/// host to be its standby, and otherwise only a warning. Only the project's owner may list the
-/// allowed hosts.
+/// host to be its standby, and otherwise only a warning. Anyone but the project's owner always gets
+/// the warning, because only the owner may list the allowed hosts.
 async fn check_allowed_standbys(
     project: &str,
     master: SocketAddr,

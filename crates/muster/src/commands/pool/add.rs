@@ -71,7 +71,8 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
         eprint!("{}", describe_steps(project_rule::describe(&site)?));
     }
     dir.save_definition(&definition)?;
-    // The trial was the call to `check_with_batch_system` above.
+    // The foreman normally tests a new pool with a dry run of a job (a trial). Let it skip that,
+    // because `check_with_batch_system` has just done the test.
     dir.mark_trial_passed();
     note_missing_foreman(&site);
     warn_if_loopback(&site, &definition)?;
