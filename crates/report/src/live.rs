@@ -157,10 +157,10 @@ impl LiveProject {
         Duration::from_millis(ms.clamp(INTERVAL_MIN_MS, INTERVAL_MAX_MS))
     }
 
-    /// Returns the tasks finished per second, or `None` while no task is open.
+    /// Returns how many tasks succeed or fail per second, or `None` while no task is open.
     ///
-    /// The rate covers the last minute, extended if necessary to include ten tasks. Cancelled tasks
-    /// are excluded.
+    /// The rate covers the last minute, or a longer time if fewer than ten tasks ended in that
+    /// minute. Cancelled tasks do not count.
     pub fn rate(&self) -> Option<f64> {
         let (now_ms, phases) = (self.overview.at_ms, self.phases());
         let finished = |phases: &PhaseCounts| phases.ended().saturating_sub(phases.cancelled);

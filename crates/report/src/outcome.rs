@@ -4,8 +4,9 @@ use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::outcome::Failure;
 pub use muster_proto::text::failure_text::{describe_failure, describe_outcome};
 
-/// Describes why a group of tasks failed. `tasks` is the size of the group, and its `first` record
-/// represents the whole group: `first.repaired` counts the tasks that succeeded when retried.
+/// Describes why a group of `tasks` tasks failed. `first` is the record of the group's first task,
+/// except that `first.repaired` is about the whole group: it counts the tasks that succeeded when
+/// retried.
 ///
 /// If the first task's failure names a dependency, the text says "for example", because the other
 /// tasks may have different dependencies.

@@ -128,8 +128,9 @@ fn run_seed(seed: u64, profile: &Profile, transcript: Option<Transcript>) -> Cha
             generated.longest_run,
         ));
     }
-    // Some checks apply only while no fault has any effect. That time never comes in a world with
-    // small cache disks (`cache_disk_bytes`), because they stay small.
+    // Some checks apply only from `fault_free_since`, when the faults have worn off. Small cache
+    // disks (`cache_disk_bytes`) are a fault that never heals, so a world that has them skips these
+    // checks.
     if profile.topology == Topology::Sites {
         checkers.fault_free_since = Time(0);
     } else if generated.fault_plan.cache_disk_bytes.is_none() {
@@ -419,7 +420,8 @@ fn describe_task_states(world: &ChaosWorld, tasks: &[TaskKey]) -> String {
     Vec::from_iter(tasks.iter().filter_map(state).take(20)).join("; ")
 }
 
-/// Reports leaked result files. Only processes that were never killed are checked.
+/// Reports each process that keeps more bytes of unneeded results than its cache limit allows.
+/// Skips users, and processes that have ever been killed.
 fn check_leftover_results(world: &mut ChaosWorld) {
     let results = world.observer.checkers.unneeded_results();
     // `incarnation` counts how often the process has started.

@@ -51,8 +51,8 @@ pub enum RoleConfig {
         rules: SiteRules,
         /// How long the foreman waits for a site below it to reconnect.
         site_grace: SiteGrace,
-        /// The foreman's site name. If `None`, the foreman does not tell its own site apart from
-        /// the sites below it.
+        /// The name of the foreman's site, by which the foreman tells its own data and workers from
+        /// those of child sites. With `None`, it makes no such distinction.
         site: Option<String>,
         name: String,
         /// The scheduler's random seed.

@@ -52,7 +52,8 @@ pub struct RunOptions {
     pub placement: Option<std::sync::Arc<dyn PlacementPolicy>>,
 }
 
-/// Runs `scenario` for its configured duration (`span`), or else until all its work is done.
+/// Runs `scenario` for its configured duration (`span`). Without a `span`, runs it until every task
+/// has an outcome, or until no more progress is possible.
 pub fn run(scenario: &Scenario, options: &RunOptions) -> RunReport {
     run_to_end(scenario, options, build_world(scenario, &[], options))
 }

@@ -44,8 +44,8 @@ pub enum PanelStyle {
     Lines,
     /// Dashed lines with a marker at each point.
     LinesAndMarkers,
-    /// Dashed lines of task counts. A series named after a task phase, such as "running", uses that
-    /// phase's colour.
+    /// Lines of task counts, coloured by task phase. The series named "done" and "failed" each have
+    /// their own colour, and any other series has the colour of unfinished tasks.
     Phases,
 }
 

@@ -15,8 +15,8 @@ use crate::charts::percentiles::{PercentileChart, PercentileRow};
 use crate::charts::{EventMark, letter};
 use crate::live::stream::Steps;
 
-/// Charts workers, running tasks and completed tasks over time. The curves of the simulator's
-/// `prediction` are shifted to start at the first submit.
+/// Charts workers, running tasks and successful (done) tasks over time. The curves of the
+/// simulator's `prediction` are shifted to start at the first submit.
 pub fn over_time(history: &History, prediction: Option<&Prediction>) -> Panels {
     let buckets = &history.buckets;
     let total_s = (buckets.end_ms - buckets.begin_ms) as f64 / 1e3;
@@ -114,8 +114,8 @@ pub(super) fn running(history: &History) -> Vec<f64> {
     sampled.into_iter().enumerate().map(bucket_value).collect()
 }
 
-/// Returns the number of tasks done by the end of each bucket, including tasks dropped from the
-/// log.
+/// Returns the number of tasks that have succeeded by the end of each bucket. The load samples
+/// supply the tasks whose events were dropped from the size-limited log.
 fn done(history: &History) -> Vec<f64> {
     let (steps, mut done) = (bucket_steps(history), 0);
     let mut samples = history.load.samples().iter().peekable();

@@ -155,7 +155,8 @@ impl FaultInjector {
         }
     }
 
-    /// Corrupts a file in a random foreman's store. A file that exists nowhere else is spared.
+    /// Corrupts a file in a random foreman's store. Picks only among the files that a parent also
+    /// has, so that the foreman can fetch the file again.
     fn corrupt_foreman_content<O: Observer>(&mut self, world: &mut World<RoleMachine, O>) {
         let foremen: Vec<ActorId> = world
             .actors()

@@ -52,7 +52,7 @@ impl FaultKind {
         FaultKind::FlappingLink,
         FaultKind::Pause,
     ];
-    /// All kinds that can be combined in one test, which excludes `CorruptContent`.
+    /// All kinds except `CorruptContent`, which only the `disks` profile injects.
     pub const ALL: &'static [FaultKind] = &[
         FaultKind::Crash,
         FaultKind::DiskLoss,

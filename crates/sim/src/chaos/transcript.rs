@@ -27,7 +27,7 @@ pub struct Transcript {
 }
 
 impl Transcript {
-    /// Creates a transcript of `tasks`, or of all events if there are none.
+    /// Creates a transcript that follows `tasks`. If `tasks` is empty, it records all events.
     pub fn for_tasks(tasks: &[TaskKey], actors: &ActorsByRole) -> Self {
         let masters = actors
             .masters

@@ -2,8 +2,8 @@
 //! tests. Follows the rules of the real task runner.
 //!
 //! The program works in equally long steps, and can resume from a checkpoint. A run that was asked
-//! to exit is never reported as done. Such a run leaves a checkpoint only if it made progress and
-//! exited without SIGKILL.
+//! to exit is never reported as successful. Such a run leaves a checkpoint only if it made progress
+//! and exited without SIGKILL.
 
 use muster_proto::Span;
 use muster_proto::outcome::{

@@ -156,7 +156,8 @@ impl FailureChecker {
             entry.failures.len() == usize::from(entry.description.template.policy.retries);
         let is_justified = match failure {
             Failure::Cancelled => self.is_cancelled(key),
-            // Justified after at least `KILLS_MIN` attempts, and as many kills or lost links.
+            // The master blames the task for killing its workers. That needs at least `KILLS_MIN`
+            // attempts, and at least as many killed processes and lost links in total.
             Failure::LostTooOften => {
                 outcome
                     .attempts

@@ -136,7 +136,8 @@ fn category_key(key: TaskKey, task: &BookedTask) -> (MasterId, String) {
     (key.master, task.description.template.category.clone())
 }
 
-/// Returns whether a task may run at any worker that is large enough and has its features.
+/// Returns whether a task needs nothing but a free slot on a worker that is large enough and has
+/// the required features (labels). The module documentation lists the tasks that need more.
 pub(super) fn needs_only_a_slot(task: &TaskDescription) -> bool {
     let (template, ChaosTask { quirk, .. }) = (&task.template, task.program);
     task.body.dependencies.is_empty()

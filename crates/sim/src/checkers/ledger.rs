@@ -34,16 +34,17 @@ pub struct OutcomeChecker {
     acknowledged_to_worker: BTreeSet<(ActorId, AttemptId)>,
     /// Failed attempts that a foreman may rerun on another host, although they were acknowledged.
     rerunnable_attempts: BTreeSet<AttemptId>,
-    /// The attempts in each site's reserve (tasks that the site may start without the master). An
-    /// entry is removed when the master leases or acknowledges the attempt.
+    /// The attempts in each site's reserve (tasks that the site may start without the master), as
+    /// `(foreman, attempt)`. An entry is removed when the master leases or acknowledges the
+    /// attempt.
     ///
     /// The master may lease such an attempt without knowing that the site has already run it. The
     /// lease is allowed, but the site must not run the attempt again.
     reserve_attempts: BTreeSet<(ActorId, AttemptId)>,
-    /// The result files that travel to a master, for delivery to users.
+    /// The files that runs have returned for transfer to a master, which delivers them to users.
     result_files: BTreeSet<Digest>,
-    /// The outputs that may stay at their sites. Such a file is also in `result_files` if it
-    /// travels as part of a checkpoint.
+    /// The outputs that may stay at their sites. Such a file is also in `result_files` if it is
+    /// transferred as part of a checkpoint, so the method `result_files` subtracts this set.
     site_files: BTreeSet<Digest>,
 }
 

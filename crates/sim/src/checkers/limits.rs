@@ -201,9 +201,11 @@ impl LimitChecker {
         });
     }
 
-    /// Follows the leases of `attempt` from `child` up to the master, and returns the master's
-    /// lease. Returns `None` if any parent on the way has no lease. The result is marked
-    /// `is_from_inventory` if any lease on the way is.
+    /// Returns the master's lease of `attempt`, found by following the leases from `child` up
+    /// through any foremen. Returns `None` if a parent on the way has no lease.
+    ///
+    /// The returned lease has `is_from_inventory` set if any parent on the way learned of the
+    /// attempt from an inventory.
     fn master_lease(
         &self,
         facts: Facts<'_>,

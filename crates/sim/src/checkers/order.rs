@@ -111,7 +111,8 @@ impl OrderChecker {
     }
 }
 
-/// Returns the tasks whose success a task needs.
+/// Returns the predecessors whose success a task needs. Omits the predecessors for whose failure,
+/// or mere end, the task waits.
 fn predecessors(book: &TaskBook, key: TaskKey) -> impl Iterator<Item = TaskKey> {
     let entry = book.get(key).into_iter();
     let dependencies = entry.flat_map(|task| &task.description.body.dependencies);
@@ -142,8 +143,8 @@ fn success_of(book: &TaskBook, key: TaskKey) -> Option<AttemptId> {
     Some(AttemptId::new(key.master, outcome.task, attempt_no))
 }
 
-/// Checks the tasks that a master leases before their dependencies are met. That is allowed only if
-/// neither the task nor its predecessors have side effects.
+/// Checks the tasks that a master leases ahead. Leasing ahead is allowed only if neither the task
+/// nor its unfinished predecessors have side effects.
 fn check_assign(book: &TaskBook, assign: &Assign, findings: &mut Findings<'_>) {
     let master = assign.master;
     let has_side_effects = |task| {

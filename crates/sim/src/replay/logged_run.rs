@@ -360,8 +360,11 @@ impl LoggedRun {
         self.tasks.values().map(job).collect()
     }
 
-    /// Returns the names of a task's predecessors and files, and whether its submit is a reaction.
-    /// `writers` maps each file to the earlier tasks that wrote it, and gains this task's outputs.
+    /// Returns the names of a task's predecessors and files. Also returns whether its submit is a
+    /// reaction, that is, came less than `REACTION_MS` after a predecessor ended.
+    ///
+    /// `writers` maps each file to the earlier tasks that wrote it. If the task succeeded, its
+    /// outputs are added.
     fn dependencies_and_files(
         &self,
         task: &LoggedTask,

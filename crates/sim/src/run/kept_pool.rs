@@ -222,7 +222,8 @@ impl OnDemandPool {
             if !is_refused {
                 requests.submit.push((*job, shape));
             }
-            // The planner cannot tell a refusal from a lost reply, after which the job does exist.
+            // The planner sees the same error whether the job was refused, or was queued and the
+            // reply was lost.
             let reply = if is_refused || self.draw_chance(self.message_loss_chance) {
                 Err("no answer".to_owned())
             } else {

@@ -78,8 +78,8 @@ struct OpenAttempt {
     attempt_no: AttemptNo,
     leased_at: Time,
     reached_worker_at: Time,
-    /// The actor ID and the incarnation of the attempt's worker. The incarnation is the number of
-    /// times that the worker had died when the attempt arrived.
+    /// The actor ID of the attempt's worker, and how many times that worker had died when the
+    /// attempt arrived. A higher count in `worker_deaths` means that the worker has died since.
     worker: Option<(u32, u32)>,
     ended_at: Option<Time>,
     cores_milli: u32,
