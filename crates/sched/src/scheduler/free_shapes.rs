@@ -49,9 +49,9 @@ impl FreeShapes {
         self.0.is_empty()
     }
 
-    /// Returns the shapes to report, at most `FREE_SHAPES_MAX`. If not all shapes fit, a quarter of
-    /// the list is filled with the shapes that have the most GPUs, and likewise for memory, disk
-    /// and cores.
+    /// Returns the shapes to report, at most `FREE_SHAPES_MAX`. If there are more shapes, a
+    /// quarter of the list is filled with the shapes that have the most GPUs, and likewise for
+    /// memory, disk and cores.
     pub fn largest(&self) -> Vec<FreeShape> {
         let mut shapes = Vec::from_iter(
             self.0
@@ -99,8 +99,8 @@ impl FreeShapes {
 pub(super) struct SiteReport {
     /// The tasks that wait for a slot at the site.
     pub waiting: BTreeMap<MasterId, Vec<TaskKey>>,
-    /// The tasks in `waiting`, summed up for each person who submitted them. Maps the index of the
-    /// submitter's share to the tasks' master and their total request.
+    /// For each person, the master of their tasks in `waiting`, and the resources that these tasks
+    /// request in total. The key is the person's index in the table of fair shares.
     pub waiting_by_person: BTreeMap<u32, (MasterId, ResourceSum)>,
     /// False if the foreman runs an earlier release that reports only its number of free cores.
     /// These cores are then treated as one shape with unlimited memory.
@@ -111,9 +111,9 @@ pub(super) struct SiteReport {
     free: FreeShapes,
     /// The number of leases begun since the report, by class (tasks with equal requirements).
     leased_since_report: SmallMap<u32, u32>,
-    /// The `(master, step id)` pairs whose tasks cannot use the free shapes, for example because
-    /// the tasks need a feature that the free workers lack. A step is a group of classes that
-    /// differ only slightly in size.
+    /// Classes that differ only slightly in size form a *size step*. These are the `(master, size
+    /// step)` pairs whose tasks cannot use the free shapes, for example because the tasks need a
+    /// feature that the free workers lack.
     unfit_steps: BTreeSet<(MasterId, u32)>,
 }
 

@@ -4,9 +4,9 @@
 //! and a header with a *used name*: a column name from the command's placeholders, such as `sample`
 //! in `echo {sample}`.
 //!
-//! Without a used name, the kinds of the values show whether the first row is a header. Kinds are
-//! ordered from name-like to data-like: `Word` (`liver`), `Code` (`run12`), `Path` (`a.fq`),
-//! `Number`.
+//! Without a used name, the first row is a header if its values are more name-like than the values
+//! below them, such as `size` above numbers. From name-like to data-like, the kinds of values are
+//! `Word` (`liver`), `Code` (`run12`), `Path` (`a.fq`) and `Number`.
 
 use super::cells::{ValueKind, column_kind};
 use super::records::{Record, Separator, read_records};
@@ -40,6 +40,7 @@ pub(super) fn find(
     options: &TableOptions,
     purpose: Purpose<'_>,
 ) -> Option<(Layout, Vec<TableAmbiguity>)> {
+    // Excel may write a first line such as `sep=;`, and a pasted table may have Markdown fences.
     let (text, sep_line_separator) = strip_sep_line_or_fences(text);
     let read = |separator| Layout::read(&text, separator, options.header, purpose);
     let option_separator = options.separator.clone().map(|colsep| match colsep.text() {
@@ -88,8 +89,9 @@ fn choose(
     let mut candidates = candidates.into_iter();
     let best = candidates.next()?;
     let mut runner_up = candidates.find(|layout| layout.width > 1 && layout.rank() == best.rank());
-    // If the best layout fits poorly, try whitespace as the separator. The result is considered if
-    // it has a used name, or if it has several columns and rows of equal width.
+    // If the best layout fits poorly, try whitespace as the separator. That layout wins if the
+    // command uses one of its names, or more than its first column. Otherwise it is the runner-up,
+    // which causes a warning.
     if !best.has_used_name && (best.width == 1 || best.ragged_row().is_some()) {
         let blanks = read_with_whitespace().filter(|layout| {
             layout.has_used_name || layout.width > 1 && layout.ragged_row().is_none()
@@ -131,6 +133,7 @@ fn uses_second_column(purpose: Purpose<'_>) -> bool {
 struct LayoutRank {
     /// Whether a column has a name that the command uses.
     has_used_name: bool,
+    /// Whether there are several columns, or a single named column with one value in each row.
     has_usable_columns: bool,
     is_rectangular: bool,
 }
