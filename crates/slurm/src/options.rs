@@ -79,7 +79,7 @@ struct Labels {
     /// Reservation
     #[arg(long)]
     pub reservation: Option<String>,
-    /// Nodes to avoid
+    /// Nodes to avoid. Unlike the other options here, this one has an effect for sbatch
     #[arg(short = 'x', long)]
     pub exclude: Option<String>,
     /// Exclusive use of a node
