@@ -118,11 +118,15 @@ impl Tally {
     /// Updates the running and waiting counts, wait reasons and lost attempts from the master's
     /// status.
     pub fn update_status(&mut self, status: StatusReply) {
+        // A site has several links if its workers connect directly to the master.
+        let mut leased_by_site = BTreeMap::<&str, u64>::new();
         for LinkStatus { peer, leased, .. } in &status.links {
-            match peer.role {
-                Role::Foreman | Role::Worker => self.set_running(&peer.site, u64::from(*leased)),
-                Role::Master | Role::Catalog | Role::User | Role::Submitter | Role::Observer => {}
+            if matches!(peer.role, Role::Foreman | Role::Worker) {
+                *leased_by_site.entry(&peer.site).or_default() += u64::from(*leased);
             }
+        }
+        for (site, leased) in leased_by_site {
+            self.set_running(site, leased);
         }
         let phases = status.phases();
         self.running = phases.running;
@@ -283,6 +287,30 @@ pub(super) mod tests {
             tally.summary(Span::millis(13_200)),
             " 2 ok, 1 failed, 1 cancelled, 1 retried (2 times: the link to the worker or site was down for too long), 13.2 s"
         );
+    }
+
+    #[test]
+    fn running_tasks_of_a_site_are_summed_over_its_links() {
+        let link = |name: &str, leased| LinkStatus {
+            peer: muster_proto::peer::Peer {
+                role: Role::Worker,
+                site: "lab".to_owned(),
+                name: name.to_owned(),
+            },
+            is_below: true,
+            slots: 4,
+            leased,
+            sent_bytes: 0,
+            received_bytes: 0,
+            rtt_us: 0,
+        };
+        let mut tally = Tally::new(10);
+        tally.update_status(StatusReply {
+            links: vec![link("w1", 3), link("w2", 4)],
+            ..StatusReply::default()
+        });
+        let running = tally.sites().map(|(name, site)| (name, site.running));
+        assert_eq!(Vec::from_iter(running), [("lab", 7)]);
     }
 
     #[test]
