@@ -272,7 +272,7 @@ fn a_resume_warns_if_it_appends_to_the_output_of_an_earlier_attempt() {
 }
 
 #[test]
-fn wait_says_that_max_fails_has_cancelled_the_tasks() {
+fn wait_and_retry_mention_the_tasks_that_max_fails_has_cancelled() {
     let fixture = Fixture::new();
     let _daemons = start_project(&fixture);
     // Tasks 3 to 20 cannot finish before the master cancels them.
@@ -284,12 +284,14 @@ fn wait_says_that_max_fails_has_cancelled_the_tasks() {
     fixture.run("submit sleep 600", SOON).ended_with(0);
     fixture.run("cancel 21", SOON).ended_with(0);
     let cancelled_by_user = fixture.run("wait 21", SOON);
+    let retry = fixture.run("retry", SOON).ended_with(0);
 
     assert!(limited.stderr.contains("(--max-fails)"), "{limited:?}");
     assert!(
         !cancelled_by_user.stderr.contains("--max-fails"),
         "{cancelled_by_user:?}"
     );
+    assert!(retry.stderr.contains("3-20: cancelled"), "{retry:?}");
 }
 
 #[test]

@@ -8,7 +8,6 @@
 //! `RecordedTasks` holds this computer's records of its `run` and `submit` commands.
 
 use muster_frontend::records::superseded::{Superseded, find_resumed};
-use muster_proto::reason::NoteKind;
 use muster_proto::task_set::tasks_of;
 use muster_proto::text::escape::escape_control;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,6 +17,7 @@ use muster_frontend::run::retry::{NewNumbers, Records, prevented_by};
 use muster_frontend::{Client, to_ranges};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
+use muster_proto::submit::RowRun;
 use muster_proto::task_set::TaskSet;
 use muster_proto::wire::KnownState;
 use muster_proto::{Role, TaskId};
@@ -67,17 +67,9 @@ impl RetrySelection {
         };
         selection.fetch_records(client, filter, &scope).await?;
         if filter.state() == Some(TaskState::Failed)
-            && client
-                .status()
-                .await?
-                .notes
-                .iter()
-                .filter_map(|note| note.typed())
-                .any(|note| matches!(note.kind, NoteKind::TooManyFailures { .. }))
+            && let Some(newest_failed) = selection.tasks.keys().next_back()
         {
-            eprintln!(
-                " the tasks that --max-fails has cancelled are not included; `muster retry cancelled` runs them"
-            );
+            note_cancelled_rest(client, *newest_failed, numbering.last_used).await?;
         }
         let tasks = &mut selection.tasks;
         // A selector such as `failed` leaves out the tasks that have already been retried.
@@ -190,6 +182,42 @@ impl RetrySelection {
             .for_each(client, add)
             .await
     }
+}
+
+/// Names the cancelled tasks at the end of the submit that `failed_task` belongs to. For example,
+/// `--max-fails` has cancelled them, and retrying only the failures would leave results missing.
+///
+/// A retry appends its new tasks to the submit, so the note ends with the first retry.
+async fn note_cancelled_rest(
+    client: &Client,
+    failed_task: TaskId,
+    last_task: TaskId,
+) -> Result<(), CommandError> {
+    let Some(submit) = client.submit_in((failed_task, last_task)).await? else {
+        return Ok(());
+    };
+    // The master returns a later submit if it has no record of the failed task's submit.
+    if submit
+        .runs
+        .first()
+        .is_none_or(|run| run.first > failed_task)
+    {
+        return Ok(());
+    }
+    let newest_tasks = TaskSet::from_iter(submit.runs.last().map(RowRun::range));
+    let states = client.durable_states(&newest_tasks).await?;
+    let cancelled = Vec::from_iter(
+        (states.iter().flatten())
+            .filter(|entry| entry.state == KnownState::Cancelled)
+            .map(|entry| entry.range),
+    );
+    if !cancelled.is_empty() {
+        eprintln!(
+            " {}: cancelled, and therefore not included; `muster retry cancelled` runs them",
+            describe_tasks(&cancelled)
+        );
+    }
+    Ok(())
 }
 
 fn print_task_note(tasks: impl IntoIterator<Item = TaskId>, message: &str) {
