@@ -272,6 +272,26 @@ fn a_resume_warns_if_it_appends_to_the_output_of_an_earlier_attempt() {
 }
 
 #[test]
+fn a_retry_warns_if_it_appends_in_place() {
+    for (options, warns) in [("--in-place", true), ("", false)] {
+        let fixture = Fixture::new();
+        let _daemons = start_project(&fixture);
+        fixture.write("in", "bad");
+        let task = "--output out 'echo line >> out; grep good in'";
+        fixture
+            .run(format!("submit --wait {options} {task}"), SOON)
+            .ended_with(1);
+        fixture.write("in", "good");
+
+        let retry = fixture.run("retry", SOON).ended_with(0);
+        fixture.run("wait", SOON).ended_with(0);
+
+        assert_eq!(fixture.read("out") != "line\n", warns, "{options}");
+        assert_eq!(retry.stderr.contains("appends"), warns, "{retry:?}");
+    }
+}
+
+#[test]
 fn wait_and_retry_mention_the_tasks_that_max_fails_has_cancelled() {
     let fixture = Fixture::new();
     let _daemons = start_project(&fixture);

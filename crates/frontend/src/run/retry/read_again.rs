@@ -23,7 +23,7 @@ use crate::receive::result_places::ResultPlaces;
 use crate::records::recorded_tasks::RecordedRun;
 use crate::records::remembered_submits::RememberedSubmit;
 use crate::records::submitted_tasks::{RunPart, SubmittedTasks};
-use crate::run::{Repeat, Run, RunEvent, RunObserver, RunPlan, RunPolicy};
+use crate::run::{Repeat, ResumeNotes, Run, RunEvent, RunObserver, RunPlan, RunPolicy};
 
 /// What a retry reads again and sends to the master.
 #[derive(Clone, Copy, Debug)]
@@ -90,6 +90,9 @@ impl Retry<'_> {
         let selected_tasks = select_rows(ensemble, submit, tasks, arguments_digest, self.command);
         if selected_tasks.is_empty() {
             return Ok(NewNumbers::new());
+        }
+        if let Some(warning) = warn_of_appended_outputs(ensemble) {
+            self.command.warn(warning);
         }
         let run = records
             .submitted
@@ -159,6 +162,19 @@ impl Retry<'_> {
             .filter(|_| pairs.is_empty())
             .map_or(Ok(pairs), Err)
     }
+}
+
+/// Returns a warning if the retried tasks append to the files of their earlier attempts. Only
+/// in-place tasks are affected, because a retry does not upload a failed task's outputs.
+fn warn_of_appended_outputs(ensemble: &Ensemble) -> Option<String> {
+    ensemble.in_place()?;
+    let positions = 0..ensemble.task_count();
+    let paths = positions.flat_map(|position| ensemble.appended_outputs(position));
+    let notes = ResumeNotes {
+        appended: paths.collect(),
+        ..ResumeNotes::default()
+    };
+    notes.warnings().pop()
 }
 
 /// Returns a warning if a shared input has changed since the original submit. Only the retried
