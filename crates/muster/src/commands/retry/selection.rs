@@ -187,7 +187,7 @@ impl RetrySelection {
 /// Names the cancelled tasks at the end of the submit that `failed_task` belongs to. For example,
 /// `--max-fails` has cancelled them, and retrying only the failures would leave results missing.
 ///
-/// A retry appends its new tasks to the submit, so the note ends with the first retry.
+/// A retry appends its new tasks to the submit, so only the first retry prints this note.
 async fn note_cancelled_rest(
     client: &Client,
     failed_task: TaskId,
