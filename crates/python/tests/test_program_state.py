@@ -67,6 +67,26 @@ def test_changes_in_place_are_seen(run):
         """)
 
 
+def test_a_lambda_that_is_submitted_again_sees_changes_while_calls_are_pending(run):
+    run("""
+        import os, time
+
+        def block(path):
+            while not os.path.exists(path): time.sleep(0.05)
+        def make(box): return lambda: box[0]
+        box, names = [0], {"__name__": "other"}
+        functions = [lambda: VALUE, make(box), lambda box=box: box[0], lambda *, box=box: box[0], eval("lambda: VALUE", names)]
+
+        blocked, calls = executor.submit(block, os.path.abspath("go")), []
+        for function in functions:
+            for VALUE in range(3):
+                box[0] = names["VALUE"] = VALUE
+                calls.append(executor.submit(function))
+        open("go", "w").close()
+        assert [call.result(120) for call in calls] == [0, 1, 2] * len(functions)
+        """)
+
+
 def test_globals_that_share_an_object_share_it_in_calls(run):
     run("""
         class Model:

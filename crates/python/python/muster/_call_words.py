@@ -19,7 +19,7 @@ from ._interpreter import VERSION
 from ._own_modules import OwnModules
 from ._pickler import Dumper
 from ._program import Definition, Definitions, Needs
-from ._references import Key, References, key_of
+from ._references import Key, References, is_sent_by_value, key_of, module_of_globals
 
 #: Maximum size of a pickle that is sent as an argument. Larger pickles are sent as files, which are
 #: transferred once per site.
@@ -62,8 +62,8 @@ class Packer:
         self._lock = threading.RLock()
         #: Caches the latest task argument that carried definitions, with its sources and files.
         self._defined: tuple[Needs | None, Definition | None, str, list[Any]] = None, None, "", []
-        #: The last function that was pickled by its name. That pickle does not change.
-        self._named: tuple[Any, Key | None, Prepared | None] = None, None, None
+        #: The last function whose pickle can be reused, with its cache key and its pickle.
+        self._cached: tuple[Any, Key | types.CodeType | None, Prepared | None] = None, None, None
         #: Whether the next call compares the contents of large globals.
         self.is_thorough = True
 
@@ -72,15 +72,15 @@ class Packer:
 
         :raises Unsendable: if something cannot be pickled.
         """
-        key = key_of(function) if type(function) is types.FunctionType else None
-        last, last_key, prepared = self._named
+        key = _cache_key(function)
+        last, last_key, prepared = self._cached
         if prepared is not None and function is last and key == last_key and not self.is_thorough:
             return prepared
         data, references = self.dumper.dump(function)
         files: list[Any] = []
         prepared = Prepared(_name_of(function), _word(data, role, files), files, references)
         if key is not None:
-            self._named = function, key, prepared
+            self._cached = function, key, prepared
         return prepared
 
     def words(
@@ -143,6 +143,23 @@ class Packer:
             os.rename(path + ".new", path)
         files.append((path, name, "data"))
         return name
+
+
+def _cache_key(function: Any) -> Key | types.CodeType | None:
+    """Returns what a function's pickle depends on, or ``None`` if the pickle contains values that may change.
+
+    A named function is pickled by its name. A lambda such as ``lambda x: x * FACTOR`` is pickled as
+    its code, and ``FACTOR`` is sent separately with the script's other globals.
+    """
+    if type(function) is not types.FunctionType:
+        return None
+    if (key := key_of(function)) is not None:
+        return key
+    if function.__closure__ or function.__defaults__ or function.__kwdefaults__ or vars(function):
+        return None
+    # The globals of an importable module are copied into the pickle.
+    module = module_of_globals(function.__globals__)
+    return function.__code__ if module is not None and is_sent_by_value(module) else None
 
 
 def _word(pickled: bytes, name: str, files: list[Any]) -> str:
