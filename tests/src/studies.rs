@@ -315,6 +315,33 @@ fn wait_and_retry_mention_the_tasks_that_max_fails_has_cancelled() {
 }
 
 #[test]
+fn waiting_for_a_retry_names_the_other_results_that_are_not_downloaded() {
+    for (first_wait, warns) in [("wait 2", true), ("wait here", false)] {
+        let fixture = Fixture::new();
+        let _daemons = start_project(&fixture);
+        fixture.write("a", "good");
+        fixture.write("b", "bad");
+        let tasks = "--output {}.out 'grep good {} > {}.out' ::: a b";
+        fixture.run(format!("submit {tasks}"), SOON).ended_with(0);
+        fixture.run(first_wait, SOON).ended_with(1);
+        fixture.write("b", "good");
+        fixture.run("retry", SOON).ended_with(0);
+
+        let retry_only = fixture.run("wait here", SOON).ended_with(0);
+        fixture.run("wait 1", SOON).ended_with(0);
+        let complete = fixture.run("wait here", SOON).ended_with(0);
+
+        let has_warning = retry_only.stderr.contains("downloads the rest (task 1)");
+        assert_eq!(has_warning, warns, "{retry_only:?}");
+        assert!(!complete.stderr.contains("warning"), "{complete:?}");
+        assert_eq!(
+            fixture.read("a.out") + &fixture.read("b.out"),
+            "good\ngood\n"
+        );
+    }
+}
+
+#[test]
 fn submit_reports_failed_predecessors_and_suggests_projects() {
     let fixture = Fixture::new();
     let _daemons = start_project(&fixture);

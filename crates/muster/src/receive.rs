@@ -30,7 +30,7 @@ use crate::output::Streams;
 use crate::output::{PrintStyle, RunPrinter, StreamFormat, print_note};
 use crate::runtime::Interrupt;
 
-pub use selection::{People, WaitSelection, note_results_of_others};
+pub use selection::{People, WaitSelection, note_results_of_others, warn_of_tasks_outside_retry};
 
 /// Receives results from a running master, and prints them.
 pub struct Waiter<'a> {

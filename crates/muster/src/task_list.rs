@@ -108,6 +108,11 @@ impl TaskFilter {
         }
     }
 
+    /// Returns the record of the command that `last` or `here` has selected.
+    pub fn last_submit(&self) -> Option<&LastSubmit> {
+        self.last_submit.as_ref()
+    }
+
     /// Returns the state by which tasks are selected.
     pub fn state(&self) -> Option<TaskState> {
         match self.property {

@@ -13,7 +13,9 @@ use tokio::time::timeout;
 
 use crate::args::{MasterAddressArgs, RECONNECT_TIMEOUT, ReceiveArgs, check_not_reissued};
 use crate::output::run_on_done;
-use crate::receive::{People, WaitSelection, Waiter, note_results_of_others};
+use crate::receive::{
+    People, WaitSelection, Waiter, note_results_of_others, warn_of_tasks_outside_retry,
+};
 use crate::runtime::runtime;
 use crate::task_list::TaskFilter;
 
@@ -65,6 +67,10 @@ pub fn wait(args: &WaitArgs) -> Result<ExitCode, CommandError> {
         let waiter = Waiter::begin(&client, &args.receive, Some(people)).await?;
         let selection = WaitSelection::find(&client, &selector, &filter, &master_name, people);
         let exit = waiter.receive(selection).await;
+        if matches!(exit, Ok(ExitCode::Success)) {
+            // Ignore errors, because the selected results have already arrived.
+            warn_of_tasks_outside_retry(&client, &filter).await.ok();
+        }
         if matches!(exit, Ok(ExitCode::Interrupted | ExitCode::TimedOut)) {
             // Use a timeout, because the master may be unreachable.
             timeout(CLOSE_TIMEOUT, client.close()).await.ok();

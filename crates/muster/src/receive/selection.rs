@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use muster_frontend::records::submitted_tasks::SubmitHistory;
+use muster_frontend::records::submitted_tasks::{SubmitHistory, SubmittedTasks};
 use muster_frontend::run::{describe_stored_again, store_again};
 use muster_frontend::{Client, TaskRange};
 use muster_proto::diagnostic::{CommandError, ExitCode};
@@ -201,6 +201,42 @@ fn pending_tasks(states: &[StateRange], people: People) -> TaskSet {
     let included = states.iter().filter(|entry| people.include(entry));
     let pending = included.filter(|entry| entry.is_undelivered || entry.state == KnownState::Open);
     pending.map(|entry| entry.range).collect()
+}
+
+/// Warns if `here` or `last` selects a retry, and other tasks of the retried submit are pending.
+///
+/// For example, task 2 of tasks 1 to 3 fails and is retried as task 4. `muster wait here` then
+/// succeeds without downloading the outputs of tasks 1 and 3.
+///
+/// # Errors
+/// Fails if the master is unreachable, or a record is unreadable.
+pub async fn warn_of_tasks_outside_retry(
+    client: &Client,
+    filter: &TaskFilter,
+) -> Result<(), CommandError> {
+    // A command with a run number is an original submit, which includes all tasks of its run.
+    let Some(retry) = filter.last_submit().filter(|command| command.run.is_none()) else {
+        return Ok(());
+    };
+    let selected: TaskSet = retry.ranges.iter().copied().collect();
+    let submitted = SubmittedTasks::read(client.master_id())?;
+    let runs = (submitted.sample_task_per_run(&selected).into_iter())
+        .filter_map(|task| submitted.place_in_run(client, task))
+        .map(|(part, _)| part.run);
+    let others: TaskSet = (submitted.last_tasks(client, &runs.collect()).into_values())
+        .filter(|(task, _)| !selected.contains(*task))
+        .map(|(task, _)| (task, task))
+        .collect();
+    let states = client.durable_states(&others).await?.unwrap_or_default();
+    let pending = Vec::from_iter(pending_tasks(&states, People::Caller).ranges());
+    if !pending.is_empty() {
+        eprintln!(
+            " warning: this wait covered only part of a submit; `muster wait all` downloads the \
+             rest ({})",
+            describe_tasks(&pending)
+        );
+    }
+    Ok(())
 }
 
 /// Tells the project's owner about other people's results, which this wait does not download.
