@@ -331,7 +331,7 @@ fn waiting_for_a_retry_names_the_other_results_that_are_not_downloaded() {
         fixture.run("wait 1", SOON).ended_with(0);
         let complete = fixture.run("wait here", SOON).ended_with(0);
 
-        let has_warning = retry_only.stderr.contains("downloads the rest (task 1)");
+        let has_warning = retry_only.stderr.contains("`muster wait 1` downloads");
         assert_eq!(has_warning, warns, "{retry_only:?}");
         assert!(!complete.stderr.contains("warning"), "{complete:?}");
         assert_eq!(

@@ -14,7 +14,7 @@ use muster_frontend::run::{describe_stored_again, store_again};
 use muster_frontend::{Client, TaskRange};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::logs::task_record::TaskRecord;
-use muster_proto::task_set::TaskSet;
+use muster_proto::task_set::{TaskSet, format_ranges};
 use muster_proto::wire::{KnownState, StateRange};
 use muster_proto::{MasterId, Role, TaskId};
 
@@ -230,10 +230,10 @@ pub async fn warn_of_tasks_outside_retry(
     let states = client.durable_states(&others).await?.unwrap_or_default();
     let pending = Vec::from_iter(pending_tasks(&states, People::Caller).ranges());
     if !pending.is_empty() {
+        // Give numbers, because `all` would include the retried failures and other studies.
         eprintln!(
-            " warning: this wait covered only part of a submit; `muster wait all` downloads the \
-             rest ({})",
-            describe_tasks(&pending)
+            " warning: this wait covered only part of a submit; `muster wait {}` downloads the rest",
+            format_ranges(&pending)
         );
     }
     Ok(())
