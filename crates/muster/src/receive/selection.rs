@@ -230,7 +230,7 @@ pub async fn warn_of_tasks_outside_retry(
     let states = client.durable_states(&others).await?.unwrap_or_default();
     let pending = Vec::from_iter(pending_tasks(&states, People::Caller).ranges());
     if !pending.is_empty() {
-        // Give numbers, because `all` would include the retried failures and other studies.
+        // Name the tasks, because `wait all` would also report the failures that were retried.
         eprintln!(
             " warning: this wait covered only part of a submit; `muster wait {}` downloads the rest",
             format_ranges(&pending)
