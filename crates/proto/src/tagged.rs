@@ -36,9 +36,9 @@ macro_rules! tagged_fields {
     ($name:ident {
         fixed: [$($fixed:ident $(as $fixed_name:literal)? $(+ [$($joined:ident),*] via $codec:ident)?),* $(,)?],
         required: [$($required:ident),* $(,)?],
-        ignorable: [$($ignorable:ident),* $(,)?],
-        $(kinds: $kinds:ident of $sentences:ident,)?
-        $(json: $json:ty,)?
+        ignorable: [$($ignorable:ident),* $(,)?]
+        $(, kinds: $kinds:ident of $sentences:ident)?
+        $(, json: $json:ty)? $(,)?
     }) => {
         #[allow(unused_imports, unused_mut, clippy::match_single_binding, reason = "some types have no tagged field yet")]
         const _: () = {
